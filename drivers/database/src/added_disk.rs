@@ -37,8 +37,10 @@ impl MemberHome {
 
     /// The directory of the member's disk image.
     pub(crate) fn data_dir(&self) -> PathBuf {
-        self.disk
-            .map_or_else(|| self.dir(), |disk| self.copies_on(disk).join(name(self.database, self.epoch)))
+        match self.disk {
+            Some(disk) => self.copies_on(disk).join(name(self.database, self.epoch)),
+            None => self.dir(),
+        }
     }
 
     /// Fails while the member's disk is missing. Otherwise ensures that [`Self::data_dir`] exists, if it is

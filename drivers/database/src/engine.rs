@@ -93,7 +93,8 @@ impl Site {
 
     /// Drops the owner's settings for a restore, so that the owner's timeouts cannot abort it.
     pub(crate) fn with_default_settings(self) -> Self {
-        Self { settings: watch::channel(Settings::new()).1, ..self }
+        let (_, settings) = watch::channel(Settings::new());
+        Self { settings, ..self }
     }
 
     /// Runs a shell command line in the sandbox. All of its programs must succeed.

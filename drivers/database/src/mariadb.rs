@@ -166,6 +166,12 @@ impl MariaDb {
         Ok(last(column(&line, "at")))
     }
 
+    /// Returns the number of the last transaction applied on this member.
+    async fn applied_number(&self) -> io::Result<u64> {
+        let (_, position) = self.applied().await?;
+        Ok(position.offset)
+    }
+
     async fn launch(&self, further: &[&str]) -> io::Result<()> {
         config::write(&self.site)?;
         self.reset_replication_files()?;
@@ -213,7 +219,8 @@ impl MariaDb {
         let Some(info) = copies::info_file(&self.data(), "binlog_info") else { return Ok(()) };
         let text = fs::read_to_string(&info)?;
         let at = text.split_whitespace().nth(2).unwrap_or_default();
-        if self.applied().await?.1 == Position::default() {
+        let (_, applied) = self.applied().await?;
+        if applied == Position::default() {
             self.run(&["RESET MASTER", &format!("SET GLOBAL gtid_binlog_state = {}", quoted(at))]).await?;
         }
 

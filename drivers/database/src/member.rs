@@ -201,8 +201,11 @@ impl RunningMember {
 
     async fn turn(&mut self, order: &EnsureMember) -> io::Result<MemberRun> {
         if !is_same_role(&self.role, &order.role) {
-            (self.role, self.outage, self.monitor) = (order.role.clone(), None, Monitor::default());
-            (self.standby, self.is_outdated) = (None, false);
+            self.role = order.role.clone();
+            self.outage = None;
+            self.monitor = Monitor::default();
+            self.standby = None;
+            self.is_outdated = false;
             self.has_unlogged_tables = false;
         }
 
@@ -355,8 +358,11 @@ impl RunningMember {
             for dir in [&self.place.paths.run, &self.place.running()] {
                 make_dir(dir)?;
             }
-            self.note =
-                Some(Note::read(&dir).map_or_else(|| Note::create(&dir, &self.place.paths.data), Ok)?);
+            let note = match Note::read(&dir) {
+                Some(note) => note,
+                None => Note::create(&dir, &self.place.paths.data)?,
+            };
+            self.note = Some(note);
         }
 
         Ok(())

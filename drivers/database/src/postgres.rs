@@ -87,8 +87,11 @@ pub(crate) struct Postgres {
 }
 
 fn failed(error: &tokio_postgres::Error) -> io::Error {
-    let said = error.as_db_error().map_or_else(|| error.to_string(), |error| error.message().to_owned());
-    io::Error::other(said)
+    let message = match error.as_db_error() {
+        Some(error) => error.message().to_owned(),
+        None => error.to_string(),
+    };
+    io::Error::other(message)
 }
 
 /// The first column of a statement's rows.

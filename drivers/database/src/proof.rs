@@ -24,9 +24,10 @@ pub struct Proof {
     durable: u64,
     /// When the sequence number was last raised, and the member's log position then.
     raised: Option<(Instant, Position)>,
-    /// The sequence number reported to the replicated state, and when the next report is due. `None` means as
-    /// soon as the number is raised.
-    reported: (u64, Option<Instant>),
+    /// The sequence number reported to the replicated state.
+    reported: u64,
+    /// When the next report is due. `None` means as soon as the number is raised.
+    report_due: Option<Instant>,
 }
 
 impl Proof {
@@ -35,7 +36,7 @@ impl Proof {
     }
 
     pub fn reported(&self) -> u64 {
-        self.reported.0
+        self.reported
     }
 
     /// Processes the sequence numbers that the other members have stored for this member; `None` means that a member
@@ -69,7 +70,7 @@ impl Proof {
         if is_stale {
             // Report the highest known number to the replicated state, so that the data is still recognised
             // as stale after a restart, even if the members that know the number do not respond.
-            self.reported.0 = self.durable;
+            self.reported = self.durable;
         }
         is_stale
     }
@@ -77,7 +78,7 @@ impl Proof {
     /// Call after the data was replaced. The next sequence number is then raised and reported without delay.
     pub fn reset(&mut self) {
         self.raised = None;
-        self.reported.1 = None;
+        self.report_due = None;
     }
 
     /// Whether to raise the sequence number now, because the member's log has grown. If so, the caller must
@@ -99,8 +100,9 @@ impl Proof {
 
     /// Updates the sequence number that is reported to the state, if that is due. Called after each raise.
     pub fn update_report(&mut self) {
-        if self.reported.1.is_none_or(|due| due <= Instant::now()) {
-            self.reported = (self.durable, Some(Instant::now() + REPORT_INTERVAL));
+        if self.report_due.is_none_or(|due| due <= Instant::now()) {
+            self.reported = self.durable;
+            self.report_due = Some(Instant::now() + REPORT_INTERVAL);
         }
     }
 }

@@ -236,7 +236,8 @@ impl Proxy {
 
         let of_replica = endpoint.follows.and_then(|_| {
             let door = fs::read_to_string(running(&self.way.run, database).join("door")).ok()?;
-            let first = process::find(door.split_once(' ')?.1.as_ref())?;
+            let (_, pid_file) = door.split_once(' ')?;
+            let first = process::find(pid_file.as_ref())?;
             let side = Side::Sandbox(first.as_raw_nonzero().get());
             let wanted = ConnectionKind::Follow;
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, UPSTREAM_PORT));

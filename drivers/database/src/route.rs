@@ -232,7 +232,9 @@ impl Route {
         let end = async {
             self.handover(leads).await;
             match leads {
-                Leads::ToPrimary(place, _) => self.wait_while(|it| it.handing_over == Some(place)).await,
+                Leads::ToPrimary(place, _) => {
+                    self.wait_while(|endpoint| endpoint.handing_over == Some(place)).await
+                }
                 Leads::ToReplica(_) => sleep(FINISHED_WITHIN).await,
                 Leads::Upstream(_) => {}
             }
@@ -249,8 +251,8 @@ impl Route {
             let longest = sleep(SWITCHOVER_WAIT);
             // Wait to see whether a switchover is announced, because the primary can stop accepting clients
             // before this proxy learns of it.
-            let _ = timeout(WAITS_FOR, self.wait_while(|it| it.handing_over.is_none())).await;
-            match self.read(|it| it.handing_over.is_some()) {
+            let _ = timeout(WAITS_FOR, self.wait_while(|endpoint| endpoint.handing_over.is_none())).await;
+            match self.read(|endpoint| endpoint.handing_over.is_some()) {
                 Some(true) => longest.await,
                 Some(false) if self.clients.has_just_switched(self.database) => longest.await,
                 Some(false) => {}
@@ -264,7 +266,7 @@ impl Route {
             () = patience => Err(io::Error::other("there is no primary")),
             // Abandon a replication connection once the local member should stop following a primary. MariaDB 11 cannot
             // stop a replica that waits for its primary's greeting, so waiting on would delay its promotion.
-            () = self.wait_while(|it| it.follows.is_some()), if matches!(self.wanted, ConnectionKind::Follow) => {
+            () = self.wait_while(|endpoint| endpoint.follows.is_some()), if matches!(self.wanted, ConnectionKind::Follow) => {
                 Err(io::Error::other("the member is no longer a replica"))
             }
         }

@@ -69,7 +69,7 @@ impl Secrets {
             }
         };
 
-        let disk = encryption.is_on().then(|| keys.database_key(name)).transpose()?;
+        let disk = if encryption.is_on() { Some(keys.database_key(name)?) } else { None };
         Ok(Self { password, backups: BackupKeys { current, other }, disk })
     }
 }

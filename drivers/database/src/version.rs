@@ -97,7 +97,8 @@ impl Sources {
         let root = match (self.city, own) {
             (Some(city), Some(own)) if lacks_extension(&city, &own, order, version) => own,
             (Some(city), _) => city,
-            (None, own) => own.filter(|_| !is_awaited)?,
+            (None, Some(own)) if !is_awaited => own,
+            (None, _) => return None,
         };
         Some(Programs { version: version.to_owned(), root })
     }

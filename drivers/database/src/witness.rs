@@ -84,7 +84,8 @@ fn store(database: &Path, member: NodeId, number: u64) -> io::Result<u64> {
         drop(writing);
         let written = replace(&file, next.to_string().as_bytes());
         writing = lock();
-        (stored, next) = (next, writing.remove(&file).unwrap_or(next));
+        stored = next;
+        next = writing.remove(&file).unwrap_or(next);
         written?;
     }
 

@@ -263,7 +263,7 @@ impl Catalog {
         let (_, first) = *fulls.first().ok_or(Refusal::NoBackup)?;
         let index = fulls.iter().rposition(|(_, done)| to.is_none_or(|to| *done <= to));
         let index = index.ok_or(Refusal::TooEarly { first })?;
-        let full = fulls[index].0;
+        let (full, _) = fulls[index];
         let next = fulls.get(index + 1);
         let reach = self.reach(full);
         let last = self.complete_until(full);
@@ -279,7 +279,7 @@ impl Catalog {
             None => proofs.iter().max().map(|(_, number)| *number),
         };
 
-        let limit = complete_at.filter(|_| to.is_some()).unwrap_or(reach);
+        let limit = if to.is_some() { complete_at.unwrap_or(reach) } else { reach };
         let has_gap = !beyond.is_empty() || self.ranges().last().is_some_and(|(_, end)| *end > reach);
         let otherwise = match has_gap {
             true => Refusal::Gap { last, resumes: next.map(|(_, done)| *done) },

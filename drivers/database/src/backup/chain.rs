@@ -90,7 +90,8 @@ impl Chain {
             None
         };
         let proof = proof.ok_or(OutOfRange { nearest: Some(moment.clamp(from, until)) })?;
-        (span.range.until, span.range.position) = (time_of(proof), number_of(proof));
+        span.range.until = time_of(proof);
+        span.range.position = number_of(proof);
 
         let needed = span.catalog();
         Ok(files.iter().filter(|file| needed.names.contains(&file.name)).cloned().collect())

@@ -85,20 +85,23 @@ impl ArchiveListing {
     /// Makes the primary archive its log now, and returns when the backups reach the time `at`. Waits for a
     /// first full backup or a backlog of logs for as long as it makes progress.
     pub async fn await_moment(&mut self, spec: &Database, at: Timestamp) -> io::Result<()> {
-        let mut furthest = (0_u64, Timestamp(0));
+        let mut most_bytes = 0_u64;
+        let mut latest_log_at = Timestamp(0);
         let mut progressed_at = Instant::now();
         let mut polls = 0_u32;
         while self.until(spec) < Some(at) {
             // Compare with high-water marks, so that a full backup that keeps failing and restarting does not
             // count as progress.
-            let mut reached = (furthest.0.max(self.uploaded_bytes()), furthest.1);
+            let bytes = most_bytes.max(self.uploaded_bytes());
+            let mut log_at = latest_log_at;
             if self.last_checkpoint_at() < at {
-                reached.1 = reached.1.max(self.catalog.last_log_at());
+                log_at = log_at.max(self.catalog.last_log_at());
                 self.backup_stores.request_archive(self.database).await;
             }
 
-            if reached != furthest {
-                furthest = reached;
+            if bytes != most_bytes || log_at != latest_log_at {
+                most_bytes = bytes;
+                latest_log_at = log_at;
                 progressed_at = Instant::now();
             } else if progressed_at.elapsed() > ARCHIVE_STALLED_AFTER {
                 return Err(self.behind(spec));
@@ -145,7 +148,8 @@ impl ArchiveListing {
     }
 
     fn stored(&self, file: &str) -> Option<&Stored> {
-        self.files.get(file).filter(|_| !catalog::is_empty(file))
+        let stored = self.files.get(file)?;
+        if catalog::is_empty(file) { None } else { Some(stored) }
     }
 
     /// The authenticated plain text of a file from `offset` on. If one copy fails, the stream continues from another. The bytes

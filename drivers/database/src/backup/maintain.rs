@@ -76,7 +76,9 @@ impl Keeping {
                 }
             }
 
-            let Some(end) = archived.borrow_and_update().as_ref().map(|it| it.end) else { continue };
+            let Some(end) = archived.borrow_and_update().as_ref().map(|current| current.end) else {
+                continue;
+            };
             let error = self.maintain(end, &mut survey).await.err().map(|error| error.to_string());
             self.report.send_modify(|report| report.maintenance_error.clone_from(&error));
 

@@ -158,7 +158,10 @@ fn explain(to: Option<Timestamp>, catalog: &Catalog, why: Refusal) -> Result<(St
             let end = resumes.map(|at| format!(" until {}", text(at))).unwrap_or_default();
             // Suggest the last moment before the gap. If the gap starts right at a full backup, that moment
             // cannot be restored, so suggest the gap's end.
-            let nearest = resumes.filter(|_| catalog.plan(Some(last)).is_err()).unwrap_or(last);
+            let nearest = match resumes {
+                Some(gap_end) if catalog.plan(Some(last)).is_err() => gap_end,
+                _ => last,
+            };
             (format!("have a gap from {}{end}", text(last)), nearest)
         }
     };

@@ -102,11 +102,8 @@ impl Keeping {
             };
 
             // Run the test restore as its own task, so that it cleans up whatever happens to the member.
-            let error = match tokio::spawn(test_restore.run())
-                .await
-                .map_err(io::Error::other)
-                .and_then(|it| it)
-            {
+            let outcome = tokio::spawn(test_restore.run()).await.map_err(io::Error::other).flatten();
+            let error = match outcome {
                 Ok(()) => {
                     tracing::info!(database = %self.site.database, marker, "a test restore passed");
                     let recorded = self.record(&name("good", started_at, 0)).await;

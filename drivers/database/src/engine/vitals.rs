@@ -47,7 +47,9 @@ impl Sample {
 
 /// The letter by which `/proc` shows the state of a thread.
 pub(crate) fn thread_state(id: impl std::fmt::Display) -> Option<char> {
-    fs::read_to_string(format!("/proc/{id}/task/{id}/stat")).ok()?.rsplit_once(") ")?.1.chars().next()
+    let stat = fs::read_to_string(format!("/proc/{id}/task/{id}/stat")).ok()?;
+    let (_, after_name) = stat.rsplit_once(") ")?;
+    after_name.chars().next()
 }
 
 fn has_runnable_thread(process: Pid) -> bool {
@@ -108,7 +110,10 @@ async fn has_idle_interval(mut sample: impl FnMut() -> Option<Sample>) -> bool {
     for _ in 0..IDLE_SAMPLES {
         sleep(SAMPLE_INTERVAL).await;
         let now = sample();
-        if now.zip(before).is_some_and(|(now, before)| !now.shows_work_since(&before)) {
+        if let Some(now) = now
+            && let Some(before) = before
+            && !now.shows_work_since(&before)
+        {
             return true;
         }
         before = now;
@@ -128,7 +133,8 @@ async fn until_stalled(limit: Duration, mut sample: impl FnMut() -> Option<Sampl
         let now = sample();
         let is_working = now.is_some_and(|now| now.shows_work_since(&before.unwrap_or(now)));
         idle = if is_working { Duration::ZERO } else { idle + SAMPLE_INTERVAL };
-        (before, total) = (now, total + SAMPLE_INTERVAL);
+        before = now;
+        total += SAMPLE_INTERVAL;
     }
 }
 

@@ -45,9 +45,9 @@ impl Advisor {
             let mut checks = 0;
             loop {
                 let started = tokio::time::Instant::now();
-                let position = client.one("SELECT @@gtid_binlog_pos AS at").await.unwrap_or_default();
-                let all = super::last(column(&position, "at")).1.offset;
-                let now = all.wrapping_sub(probes.load(Ordering::Relaxed));
+                let line = client.one("SELECT @@gtid_binlog_pos AS at").await.unwrap_or_default();
+                let (_, position) = super::last(column(&line, "at"));
+                let now = position.offset.wrapping_sub(probes.load(Ordering::Relaxed));
                 if writes.replace(now) != Some(now) {
                     checks = 0;
                 }

@@ -114,8 +114,10 @@ impl Scanner {
         while offset + HEADER_BYTES as u64 <= size {
             reader.read_exact(&mut header)?;
             let length = number::<4>(&header, LENGTH_AT).unwrap_or_default();
-            let body_bytes = length.checked_sub(HEADER_BYTES as u64).filter(|_| offset + length <= size);
-            let Some(body_bytes) = body_bytes else { break };
+            let Some(body_bytes) = length.checked_sub(HEADER_BYTES as u64) else { break };
+            if offset + length > size {
+                break;
+            }
             body.clear();
 
             if [GTID, QUERY].contains(&header[KIND_AT]) && body_bytes <= BODY_BYTES_MAX {

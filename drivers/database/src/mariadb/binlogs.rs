@@ -118,7 +118,8 @@ fn excess(files: &[Binlog], archived: u64, limits: Limits, now: SystemTime) -> u
         if !is_excess {
             break;
         }
-        (total, count) = (total - cost(file), count + 1);
+        total -= cost(file);
+        count += 1;
     }
 
     count

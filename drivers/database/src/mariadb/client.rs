@@ -114,7 +114,7 @@ impl Client {
 
     fn connect(&self) -> io::Result<Conn> {
         let timeout = if self.vitals.is_some() { STATEMENT_TIMEOUT } else { ANSWERS_WITHIN };
-        let timeout = (!self.is_patient.load(Ordering::Relaxed)).then_some(timeout);
+        let timeout = if self.is_patient.load(Ordering::Relaxed) { None } else { Some(timeout) };
         let options = OptsBuilder::new()
             .user(Some(ADMIN))
             .pass(Some(&self.password))
@@ -158,8 +158,9 @@ impl Client {
                 .await?
         };
 
-        let Some(vitals) = self.vitals.as_ref().filter(|_| !self.is_patient.load(Ordering::Relaxed)) else {
-            return answer.await;
+        let vitals = match &self.vitals {
+            Some(vitals) if !self.is_patient.load(Ordering::Relaxed) => vitals,
+            _ => return answer.await,
         };
 
         vitals.while_working(STATEMENT_TIMEOUT, answer).await.unwrap_or_else(|| {

@@ -88,7 +88,9 @@ impl MariaDb {
                 "EVENT" => self.parse_event(&program).await.is_ok(),
                 _ => self.here.one(&format!("SHOW CREATE {kind} {name}")).await.is_ok(),
             };
-            broken.extend((!is_readable).then(|| format!("{} {name}", kind.to_lowercase())));
+            if !is_readable {
+                broken.push(format!("{} {name}", kind.to_lowercase()));
+            }
         }
 
         if broken.is_empty() {

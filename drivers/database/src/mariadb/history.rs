@@ -154,7 +154,7 @@ impl BackupSource for MariaDb {
 
     async fn close_logs(&self) -> io::Result<ClosedLogs> {
         self.await_acknowledgements().await?;
-        let applied = self.applied().await?.1.offset;
+        let applied = self.applied_number().await?;
         let end_of = |files: &[Binlog]| files.last().map_or(0, |open| open.before);
         let mut files = self.binlogs.list().await?;
         if end_of(&files) < applied && self.idle_until.load(Ordering::Relaxed) != applied {
@@ -220,7 +220,7 @@ impl BackupSource for MariaDb {
         } else {
             let stop = how.to.map_or(Stop::Never, |to| Stop::AtSecond(to.0.div_ceil(1000)));
             if !self.apply_all(&logs, stop).await? {
-                let applied = self.applied().await?.1.offset;
+                let applied = self.applied_number().await?;
                 if how.complete_at.is_none_or(|number| applied < number) {
                     return Err(ended_early());
                 }

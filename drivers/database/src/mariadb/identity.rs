@@ -50,7 +50,8 @@ pub(super) fn last(transactions: &str) -> (Identity, Position) {
 /// The server id of the latest primary in a `gtid_binlog_state`. The last transaction may have another id: crash
 /// recovery logs an interrupted DDL statement under the id with which the engine starts, which is a replica's.
 pub(super) fn latest_primary(state: &str) -> Identity {
-    state.split(',').map(|one| last(one).0).max_by_key(|it| it.timeline()).unwrap_or(Identity(0))
+    let primaries = state.split(',').map(last).map(|(primary, _)| primary);
+    primaries.max_by_key(|primary| primary.timeline()).unwrap_or(Identity(0))
 }
 
 #[cfg(test)]

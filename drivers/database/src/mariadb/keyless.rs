@@ -316,8 +316,14 @@ fn index_parts(columns: &[Line]) -> Option<String> {
         let kind = column(line, "DATA_TYPE");
         let is_spatial =
             ["geometry", "point", "linestring", "polygon"].iter().any(|word| kind.contains(word));
-        match column(line, "length").parse::<u64>().ok().filter(|_| !matches!(kind, "enum" | "set")) {
-            _ if is_spatial || column(line, "IS_GENERATED") != "NEVER" => None,
+        if is_spatial || column(line, "IS_GENERATED") != "NEVER" {
+            return None;
+        }
+        if matches!(kind, "enum" | "set") {
+            return Some(name);
+        }
+
+        match column(line, "length").parse::<u64>().ok() {
             Some(0) => None,
             Some(length) => Some(format!("{name}({})", length.min(PREFIX_MAX))),
             None => Some(name),

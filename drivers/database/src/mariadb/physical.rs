@@ -106,7 +106,8 @@ async fn copy_unless_stalled(
         let mut read = timeout(STALLED_AFTER, from.read(&mut buffer)).await;
         let mut periods = 1;
         while read.is_err() && periods < SLOW_PERIODS_MAX && is_slow() {
-            (read, periods) = (timeout(STALLED_AFTER, from.read(&mut buffer)).await, periods + 1);
+            read = timeout(STALLED_AFTER, from.read(&mut buffer)).await;
+            periods += 1;
         }
 
         let length = read.map_err(|_| stalled("mariabackup wrote nothing"))??;

@@ -129,7 +129,7 @@ impl MariaDb {
         let applied = async {
             let Some(last) = pending.last() else { return Ok(()) };
             loop {
-                let applied = self.applied().await?.1.offset;
+                let applied = self.applied_number().await?;
                 let Some(first) = pending.iter().find(|transaction| transaction.number > applied) else {
                     return Ok(());
                 };
@@ -146,7 +146,7 @@ impl MariaDb {
     }
 
     async fn start_sql_thread(&self, files: &[PathBuf], first: &Transaction) -> io::Result<()> {
-        let applied = self.applied().await?.1.offset;
+        let applied = self.applied_number().await?;
         if first.number != applied + 1 {
             let missing = format!("the log lacks transactions {} to {}", applied + 1, first.number - 1);
             return Err(io::Error::other(missing));

@@ -121,9 +121,12 @@ impl MariaDb {
     pub(super) async fn inquire(&self, position: Option<Position>) -> io::Result<Answer> {
         let me = quoted(&self.site.me.to_string());
         let user = quoted(&self.confirmer());
-        let report = position.map_or_else(String::new, |Position { timeline, offset }| {
-            format!("REPLACE INTO {FOLLOWERS} VALUES ({me}, {timeline}, {offset}, NOW(3));")
-        });
+        let report = match position {
+            Some(Position { timeline, offset }) => {
+                format!("REPLACE INTO {FOLLOWERS} VALUES ({me}, {timeline}, {offset}, NOW(3));")
+            }
+            None => String::new(),
+        };
         let query = format!(
             "{report} SELECT User FROM mysql.global_priv WHERE Host = '%' AND User = {user};
              SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_master_wait_sessions'"
@@ -148,7 +151,10 @@ impl MariaDb {
         let is_new = joined.is_some_and(|at| at.elapsed() < JOIN_EVERY);
         let mut stall = lock(&self.stall);
         let unchanged = stall.take().filter(|stall| stall.read_to == replica.read_to);
-        let since = unchanged.map_or_else(Instant::now, |stall| stall.since);
+        let since = match unchanged {
+            Some(stall) => stall.since,
+            None => Instant::now(),
+        };
         *stall = answer.is_waiting.then(|| Stall { since, read_to: replica.read_to.clone() });
 
         // Commits do not count as stalled while this replica's disk is busy, because the acknowledgement may

@@ -147,7 +147,7 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember, commits: Commi
     );
 
     let known = names(client, &known).await?;
-    let known: Vec<(&str, &str)> = known.iter().filter_map(|it| it.split_once(' ')).collect();
+    let known: Vec<(&str, &str)> = known.iter().filter_map(|row| row.split_once(' ')).collect();
     let granted = names(client, "SELECT CONCAT(User, ' ', Db) AS name FROM mysql.db").await?;
     let read_routines =
         names(client, "SELECT User AS name FROM mysql.tables_priv WHERE Table_name = 'proc'").await?;

@@ -44,7 +44,8 @@ impl DiskState {
     }
 
     fn has_failed(&self, order: &EnsureMember) -> bool {
-        self.failed.is_some_and(|it| it.0 == order.generation && it.1.elapsed() < RETRY_AFTER)
+        self.failed
+            .is_some_and(|(generation, at)| generation == order.generation && at.elapsed() < RETRY_AFTER)
     }
 
     fn report(&mut self, order: &EnsureMember, cause: &io::Error) {

@@ -34,7 +34,9 @@ pub(super) fn report(
 ) {
     let is_new = said.borrow().run != run;
     said.send_modify(|fact| {
-        (fact.generation, fact.revision, fact.run) = (order.generation, order.revision, run)
+        fact.generation = order.generation;
+        fact.revision = order.revision;
+        fact.run = run;
     });
 
     if is_new && order.role != Role::Dormant {

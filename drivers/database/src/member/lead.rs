@@ -174,8 +174,9 @@ impl RunningMember {
     pub(super) fn followers(&mut self, engine: &dyn Engine) -> &mut Followers {
         let now = self.now();
         let said_at = self.note().said_at;
-        self.followers.get_or_insert_with(|| {
-            engine.asked().map_or_else(Followers::default, |asked| Followers::adopt(asked, said_at, now))
+        self.followers.get_or_insert_with(|| match engine.asked() {
+            Some(asked) => Followers::adopt(asked, said_at, now),
+            None => Followers::default(),
         })
     }
 

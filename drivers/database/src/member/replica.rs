@@ -39,8 +39,10 @@ const ASIDE_WITHIN: Duration = Duration::from_secs(20);
 /// Tracks a replica that should be following its primary, but is not.
 pub(super) struct Outage {
     pub(super) since: Instant,
-    /// The position up to which the replica has replayed, and since when it has been there.
-    progress: (u64, Instant),
+    /// The position up to which the replica has replayed.
+    replayed: u64,
+    /// Since when the replica has been at that position.
+    progressed_at: Instant,
     connected_since: Option<Instant>,
     /// When the primary answered, after the replica had been stuck for too long.
     primary_seen_at: Option<Instant>,
@@ -54,7 +56,8 @@ impl Outage {
         let now = Instant::now();
         Self {
             since: now,
-            progress: (0, now),
+            replayed: 0,
+            progressed_at: now,
             connected_since: None,
             primary_seen_at: None,
             supplied: None,
@@ -64,7 +67,7 @@ impl Outage {
 
     fn discount(&mut self, step: Duration) {
         if step > SLOW_STEP {
-            self.progress.1 += step;
+            self.progressed_at += step;
             self.primary_seen_at = self.primary_seen_at.map(|at| at + step);
         }
     }
@@ -72,20 +75,22 @@ impl Outage {
     /// Whether the replica must be copied from the primary again. `patience` is how long it may be stuck.
     async fn is_final(&mut self, engine: &dyn Engine, patience: Duration) -> bool {
         if let Ok(Replay { offset, has_read_all }) = engine.replay().await
-            && (!has_read_all || offset != self.progress.0)
+            && (!has_read_all || offset != self.replayed)
         {
-            self.progress = (offset, Instant::now());
+            self.replayed = offset;
+            self.progressed_at = Instant::now();
             self.primary_seen_at = None;
         }
 
-        if self.progress.1.elapsed() < patience && (self.supplied.is_some() || !engine.needs_removed_log()) {
+        if self.progressed_at.elapsed() < patience && (self.supplied.is_some() || !engine.needs_removed_log())
+        {
             return false;
         }
 
         if self.primary_seen_at.is_none_or(|at| at.elapsed() > LAST_CHANCE * 2) {
             self.primary_seen_at = engine.reach().await.ok().map(|()| Instant::now());
             if self.primary_seen_at.is_none() {
-                self.progress.1 = Instant::now();
+                self.progressed_at = Instant::now();
             }
         }
 
@@ -190,7 +195,7 @@ impl RunningMember {
             Ok(()) => {
                 tracing::info!(%database, log, "a replica catches up from the archive");
                 outage.supplied = log;
-                outage.progress.1 = Instant::now();
+                outage.progressed_at = Instant::now();
                 outage.primary_seen_at = None;
             }
             Err(error) => {
@@ -329,7 +334,10 @@ impl RunningMember {
         let is_converted = self.has_former_data(order);
         self.standby = None;
         self.keep(|note| {
-            (note.is_made, note.timeline) = (false, if is_converted { 0 } else { note.timeline })
+            note.is_made = false;
+            if is_converted {
+                note.timeline = 0;
+            }
         })?;
         self.settle_version(order)?;
         engine.stop().await?;

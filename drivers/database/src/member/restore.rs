@@ -37,8 +37,9 @@ impl RunningMember {
             }
 
             // Do not retry an error that the user must fix, such as a disk that is too small.
-            let Some(delay_s) = delays.next().filter(|_| !cause.contains(RESTORE_REMEDY)) else {
-                return Err(io::Error::other(format!("{RESTORE_REFUSED}: {cause}")));
+            let delay_s = match delays.next() {
+                Some(delay_s) if !cause.contains(RESTORE_REMEDY) => delay_s,
+                _ => return Err(io::Error::other(format!("{RESTORE_REFUSED}: {cause}"))),
             };
 
             tracing::warn!(database = %order.database, %cause, "a restore has failed, and is repeated");

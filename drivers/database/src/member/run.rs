@@ -57,7 +57,7 @@ pub(super) async fn run(
         let mut roles = orders.clone();
         let turn = tokio::select! {
             turn = member.turn(&order) => Some(turn),
-            is_open = async { roles.wait_for(|it| !is_same_role(&order.role, &it.role)).await.is_ok() } => {
+            is_open = async { roles.wait_for(|next| !is_same_role(&order.role, &next.role)).await.is_ok() } => {
                 if !is_open { return }
                 None
             }

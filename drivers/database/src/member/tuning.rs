@@ -27,24 +27,34 @@ pub(super) struct Tuning {
     pub(super) needs_restart: bool,
     /// Why the settings cannot be applied.
     pub(super) error: Option<String>,
-    /// The engine's pid, the settings' generation and the time of the last attempt to apply them.
-    checked: Option<(Pid, u64, Instant)>,
+    /// The last attempt to apply the settings.
+    checked: Option<Check>,
     has_other_limits: bool,
     /// Whether the engine answered the last check for a needed restart. An engine that has just restarted may not answer.
     is_certain: bool,
 }
 
+/// An attempt to apply one generation of the settings to one process of the engine.
+#[derive(Clone, Copy)]
+struct Check {
+    pid: Pid,
+    generation: u64,
+    at: Instant,
+}
+
 impl RunningMember {
     /// Applies the settings to a running engine. A setting that it refuses is no reason to stop serving.
     pub(super) async fn tune(&mut self, engine: &dyn Engine, order: &EnsureMember) {
-        if self.pace.is_steady() && self.tuning.checked.is_some_and(|(.., at)| at.elapsed() < STEADY_INTERVAL)
+        if self.pace.is_steady()
+            && self.tuning.checked.is_some_and(|check| check.at.elapsed() < STEADY_INTERVAL)
         {
             return;
         }
         let Some(pid) = self.site.as_ref().and_then(|site| process::find(&site.pid)) else { return };
 
-        let checked = self.tuning.checked.filter(|it| (it.0, it.1) == (pid, order.generation));
-        if checked.is_some_and(|(.., at)| at.elapsed() < CHECK_INTERVAL) {
+        let checked =
+            self.tuning.checked.filter(|check| check.pid == pid && check.generation == order.generation);
+        if checked.is_some_and(|check| check.at.elapsed() < CHECK_INTERVAL) {
             return;
         }
 
@@ -76,7 +86,7 @@ impl RunningMember {
         if tuning.error.is_none() && tuning.is_certain {
             tuning.configured = order.generation;
         }
-        tuning.checked = Some((pid, order.generation, Instant::now()));
+        tuning.checked = Some(Check { pid, generation: order.generation, at: Instant::now() });
     }
 
     pub(super) fn is_restart_due(&self, order: &EnsureMember) -> bool {

@@ -46,10 +46,14 @@ impl RunningMember {
             self.keep(|note| {
                 note.conversion = None;
                 note.timeline = 0;
-                (note.version, note.period_since) = (order.version.clone(), order.period_since);
+                note.version = order.version.clone();
+                note.period_since = order.period_since;
             })?;
         } else if conversion.is_some() && !is_primary {
-            self.keep(|note| (note.conversion, note.is_made) = (None, false))?;
+            self.keep(|note| {
+                note.conversion = None;
+                note.is_made = false;
+            })?;
         }
 
         if self.note().is_made && !self.note().version.is_empty() {

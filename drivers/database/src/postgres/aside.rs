@@ -63,9 +63,10 @@ impl Postgres {
         let said = self.site.sandboxes.run(&self.site.name, &["sh", "-c", &count], &[]).await?;
         let said: Vec<&str> = said.lines().collect();
         let [count, begun, last] = said[..] else { return Ok(None) };
-        let (Some(first), Some(last), true) = (file_of(&left_at), file_of(last), count != "0") else {
+        let (Some(first), Some(last)) = (file_of(&left_at), file_of(last)) else { return Ok(None) };
+        if count == "0" {
             return Ok(None);
-        };
+        }
 
         let own = format!("{timeline:08X}");
         let is_beyond = |(name, at): &(String, u64)| name.starts_with(&own) && (first..=last).contains(at);

@@ -29,7 +29,8 @@ impl Postgres {
     /// according to the standby's log, the primary has already removed.
     pub(super) fn missing_segments(&self) -> Option<Vec<String>> {
         let log = String::from_utf8_lossy(&read_end(&self.site.log, 1 << 10).ok()?).into_owned();
-        let first = number(log.rsplit_once(" has already been removed")?.0.rsplit(' ').next()?)?;
+        let (before, _) = log.rsplit_once(" has already been removed")?;
+        let first = number(before.rsplit(' ').next()?)?;
 
         // Find the primary's timeline in the local history files, which a standby fetches before it requests WAL.
         let dir = self.data().join("pg_wal");

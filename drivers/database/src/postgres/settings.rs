@@ -34,11 +34,9 @@ impl Postgres {
             file.read_exact_at(&mut bytes, offset).ok().map(|()| u32::from_ne_bytes(bytes))
         };
 
-        number(offset)
-            .filter(|_| {
-                number(CONTROL_VERSION_OFFSET).is_some_and(|version| CONTROL_VERSIONS.contains(&version))
-            })
-            .map(u64::from)
+        let value = number(offset)?;
+        let version = number(CONTROL_VERSION_OFFSET)?;
+        CONTROL_VERSIONS.contains(&version).then_some(u64::from(value))
     }
 
     /// The values of [`LIMITS`] that the engine would start with.
@@ -51,7 +49,7 @@ impl Postgres {
                 .iter()
                 .find(|(setting, _)| setting.name == name)
                 .and_then(|(_, value)| value.parse().ok());
-            let least = self.in_control_file(offset).filter(|_| is_standby).unwrap_or_default();
+            let least = if is_standby { self.in_control_file(offset).unwrap_or_default() } else { 0 };
             (name, set.unwrap_or(defaults[index]).max(least).to_string())
         })
     }

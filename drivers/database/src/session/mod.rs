@@ -174,7 +174,7 @@ impl Ends {
     async fn relay_until_pause<P: Protocol>(&mut self, session: &mut P) -> io::Result<()> {
         loop {
             self.relay(session, P::is_idle).await?;
-            let Ok(busy) = timeout(PAUSE, self.relay(session, |it| !it.is_idle())).await else {
+            let Ok(busy) = timeout(PAUSE, self.relay(session, |session| !session.is_idle())).await else {
                 return Ok(());
             };
             busy?;

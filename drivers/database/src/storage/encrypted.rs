@@ -188,8 +188,11 @@ async fn discard_copy(disk: &Disk<'_>) -> io::Result<()> {
 async fn copy_and_replace(disk: &Disk<'_>) -> io::Result<()> {
     let image = unfinished(disk.image);
     let at = copy_of(disk.at);
-    let key = disk.key.filter(|_| is_mounted(disk.at));
-    let key = key.ok_or_else(|| io::Error::other("its disk is not mounted, or has no key"))?;
+    let key = match disk.key {
+        Some(key) if is_mounted(disk.at) => key,
+        _ => return Err(io::Error::other("its disk is not mounted, or has no key")),
+    };
+
     let file = fs::File::options().write(true).create_new(true).mode(0o600).open(&image)?;
     file.set_len(disk.size_mib << 20)?;
     make(&image).await?;

@@ -53,7 +53,8 @@ impl Bound {
     }
 
     fn foreign_name(&self, name: &str) -> Option<String> {
-        self.gate.foreign_name(name).filter(|_| !is_system(name))
+        let foreign = self.gate.foreign_name(name)?;
+        if is_system(name) { None } else { Some(foreign) }
     }
 
     /// The database that the engine selects for a client that requests `name`.

@@ -100,7 +100,7 @@ impl<'a> Hello<'a> {
 
         let (user, rest) = zero_ended(&packet[36..])?;
         let (proof, rest) = counted(rest)?;
-        let optional = |capability, rest| zero_ended(rest).ok().filter(|_| has(capability));
+        let optional = |capability, rest| if has(capability) { zero_ended(rest).ok() } else { None };
         let (database, rest) = optional(WITH_DATABASE, rest).unwrap_or((&[], rest));
         let method = optional(NAMES_METHOD, rest).map_or(METHOD, |(method, _)| method);
         Ok(Self { head, user, proof, database, method })
@@ -156,7 +156,8 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     let mut number = packet[3].wrapping_add(1);
     if hello.method != METHOD {
         put(&mut client.output, number, &[&[END], METHOD, b"\0", challenge, b"\0"]);
-        (proof, number) = (next(client).await?[4..].to_vec(), number.wrapping_add(2));
+        proof = next(client).await?[4..].to_vec();
+        number = number.wrapping_add(2);
     }
 
     let user = String::from_utf8_lossy(hello.user).into_owned();
@@ -329,7 +330,8 @@ impl Login {
                 return Ok(packet);
             }
             // The engine has sent a new challenge, to try the user's second password.
-            let challenge: [u8; 20] = bytes_at(zero_ended(&packet[5..])?.1, 0)?;
+            let (_method, rest) = zero_ended(&packet[5..])?;
+            let challenge: [u8; 20] = bytes_at(rest, 0)?;
             put(&mut engine.output, packet[3].wrapping_add(1), &[&self.proof(&challenge)]);
         }
     }

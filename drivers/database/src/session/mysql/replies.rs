@@ -90,7 +90,9 @@ impl Replies {
             None | Some(Reply::Text) => {}
             Some(Reply::Prepared(text)) => return self.prepared(payload, text),
             Some(Reply::Result | Reply::Cursor) if first == OK => {
-                self.ended(number(number(&payload[1..])?.1)?.1)?
+                let (_affected_rows, rest) = number(&payload[1..])?;
+                let (_last_insert_id, status) = number(rest)?;
+                self.ended(status)?
             }
             Some(Reply::Result | Reply::Rows) if is_end => self.ended(&bytes_at::<2>(payload, 3)?)?,
             Some(Reply::Cursor) => self.expected.push_front(Reply::Columns { may_be_cursor: true }),
@@ -200,7 +202,10 @@ pub(super) async fn ask(engine: &mut Wire, command: &[&[u8]], reply: Reply) -> i
         let packet = engine.next(Session::size, room).await?;
         room -= packet.len();
         match replies.see(&packet)? {
-            Seen::Row => answer.rows.push(String::from_utf8_lossy(counted(&packet[4..])?.0).into_owned()),
+            Seen::Row => {
+                let (value, _) = counted(&packet[4..])?;
+                answer.rows.push(String::from_utf8_lossy(value).into_owned());
+            }
             Seen::Prepared(prepared) => answer.statement = prepared.id,
             Seen::Error => return Err(refused(&packet)),
             Seen::Other => {}

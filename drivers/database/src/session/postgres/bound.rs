@@ -71,7 +71,8 @@ pub(super) async fn password(client: &mut Wire, gate: &mut Gate, user: &str) -> 
 
     put(&mut client.output, b'R', &[&CLEAR_PASSWORD]);
     let message = client.next(Session::size, LOGIN_BYTES).await?;
-    Ok(zero_ended(&message[5..])?.0.to_vec())
+    let (password, _) = zero_ended(&message[5..])?;
+    Ok(password.to_vec())
 }
 
 /// The name that the gate has to admit, if any. Without a stated name, clients send their user's.

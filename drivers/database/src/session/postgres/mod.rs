@@ -120,7 +120,8 @@ impl Traffic {
     fn answer(&mut self, message: &[u8]) {
         self.is_cancelled &= !matches!(message[0], b'E' | b'Z');
         if let [b'Z', _, _, _, _, status] = message {
-            (self.open, self.is_in_transaction) = (self.open.saturating_sub(1), *status != b'I');
+            self.open = self.open.saturating_sub(1);
+            self.is_in_transaction = *status != b'I';
         }
     }
 

@@ -122,14 +122,19 @@ fn dhcp_options(subnet: &Subnet, router: &Router) -> Vec<String> {
     let mut lines = Vec::new();
     if !range.is_ipv4() {
         let servers: String = servers.map(|server| format!(",[{server}]")).collect();
-        lines.extend((!servers.is_empty()).then(|| format!("option6:dns-server{servers}")));
+        if !servers.is_empty() {
+            lines.push(format!("option6:dns-server{servers}"));
+        }
         return lines;
     }
 
     let is_bridged = router.lan.is_some();
-    let own = (is_bridged && options.dns_servers.is_empty()).then_some(IpAddr::V4(names::METADATA));
-    let servers: String = servers.chain(&own).map(|server| format!(",{server}")).collect();
-    lines.extend((!servers.is_empty()).then(|| format!("option:dns-server{servers}")));
+    let servers: String = servers.map(|server| format!(",{server}")).collect();
+    if !servers.is_empty() {
+        lines.push(format!("option:dns-server{servers}"));
+    } else if is_bridged {
+        lines.push(format!("option:dns-server,{}", names::METADATA));
+    }
 
     // Without a gateway, give the router option no value, which makes dnsmasq omit it.
     lines.push(if options.has_no_gateway {

@@ -107,10 +107,11 @@ impl Dnsmasq {
 
         let process = self.process();
         let is_right = process.as_ref().is_some_and(|(_, path)| *path == configuration);
-        let failure = match listener.filter(|_| is_right) {
-            Some(listener) => self.probe(&daemon, listener)?,
+        let failure = match listener {
+            Some(listener) if is_right => self.probe(&daemon, listener)?,
             // A process that was never started, or that we stopped, has not failed.
-            None => (process.is_none() && self.told.is_some()).then_some(Failure::Ended),
+            _ if process.is_none() && self.told.is_some() => Some(Failure::Ended),
+            _ => None,
         };
 
         let is_serving = is_right && failure.is_none();

@@ -281,8 +281,8 @@ impl Driver {
     fn served<'a>(&self, order: &'a NodeNetwork) -> Cow<'a, NodeNetwork> {
         let mut served = Cow::Borrowed(order);
         for (number, wanted) in order.routers.iter().filter(|(_, router)| !router.shared.is_empty()) {
-            if let Some((live, router)) =
-                self.routers.get(number).zip(served.to_mut().routers.get_mut(number))
+            if let Some(router) = served.to_mut().routers.get_mut(number)
+                && let Some(live) = self.routers.get(number)
             {
                 router.floating.retain(|floating| live.serves(wanted, floating));
             }

@@ -363,5 +363,6 @@ fn clients(movable: &Movable) -> Result<Vec<(SocketAddr, u16)>, NetworkError> {
         let peer = column(4)?;
         Some((SocketAddr::new(peer.ip().to_canonical(), peer.port()), local.port()))
     };
-    Ok(listing.lines().filter_map(connection).filter(|it| matches!(it.0.ip(), IpAddr::V4(_))).collect())
+    let connections = listing.lines().filter_map(connection);
+    Ok(connections.filter(|(peer, _)| matches!(peer.ip(), IpAddr::V4(_))).collect())
 }

@@ -210,7 +210,7 @@ async fn give_way(arp: UdpSocket, held: Held, driver: Weak<Mutex<Driver>>) {
         };
 
         let Some(said) = said.filter(|said| said.is_announcement) else { continue };
-        let own = lock(&held).get(&said.address).map(|held| held.1);
+        let own = lock(&held).get(&said.address).map(|(_, mac)| *mac);
         if own.is_none_or(|own| own == said.mac || own == said.to) {
             continue;
         }

@@ -183,18 +183,28 @@ impl NodeSide {
         }
 
         self.links = Some(wanted);
-        (self.uplinks, self.routers, self.found) = (order.uplinks.clone(), routers.clone(), found);
+        self.uplinks = order.uplinks.clone();
+        self.routers = routers.clone();
+        self.found = found;
 
         let own_device = order.own.as_ref().and_then(|own| self.found.device(own.uplink)).map(String::from);
-        own_device.as_deref().map_or(Ok(()), uplinks::settle_own)?;
+        if let Some(device) = &own_device {
+            uplinks::settle_own(device)?;
+        }
 
         // Claim the floating IPs first, so that their takeover does not wait for the DNS resolver's health check.
         let claimed = self.claim(order);
         repairs.extend(self.ensure_resolver()?);
         self.handover.check_former_holders();
         repairs.extend(claimed?);
-        refused.map_or_else(|| self.found.check(order), Err)?;
-        own_device.as_deref().map_or(Ok(()), uplinks::check_arp)?;
+
+        if let Some(error) = refused {
+            return Err(error);
+        }
+        self.found.check(order)?;
+        if let Some(device) = &own_device {
+            uplinks::check_arp(device)?;
+        }
         Ok(repairs)
     }
 
@@ -244,7 +254,7 @@ impl NodeSide {
 
     /// Gives up an address that another machine announced, unless this node claimed it after `heard`.
     pub(crate) fn lose(&mut self, address: Ipv4Addr, heard: Instant) -> Result<(), NetworkError> {
-        let since = lock(&self.held).get(&address).map(|held| held.0);
+        let since = lock(&self.held).get(&address).map(|(since, _)| *since);
         if since.is_none_or(|since| since > heard) {
             return Ok(());
         }

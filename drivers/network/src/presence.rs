@@ -36,7 +36,8 @@ impl Presence {
             let count = self.announced.entry(host).or_default();
             if *count < ANNOUNCEMENTS {
                 let Some(index) = index_of(names::LAN)? else { return Ok(()) };
-                arp::announce_host(index, host.0, host.1).map_err(|error| NetworkError::arp(&error))?;
+                let (mac, address) = host;
+                arp::announce_host(index, mac, address).map_err(|error| NetworkError::arp(&error))?;
                 *count += 1;
             }
         }
@@ -61,7 +62,10 @@ impl Presence {
             for subnet in &segment.subnets {
                 let asked: BTreeSet<_> =
                     targets.iter().copied().filter(|at| subnet.range.contains((*at).into())).collect();
-                let (IpAddr::V4(address), false) = (subnet.gateway, asked.is_empty()) else { continue };
+                if asked.is_empty() {
+                    continue;
+                }
+                let IpAddr::V4(address) = subnet.gateway else { continue };
                 let Some(index) = index_of(&names::bridge(*number))? else { continue };
 
                 let speaker = Speaker { index, mac: names::GATEWAY_MAC, address };

@@ -65,7 +65,10 @@ impl LiveRouter {
     ) -> Result<Self, NetworkError> {
         let dnsmasq = Dnsmasq::new(files);
         let name = names::namespace(number);
-        let nameless = || Namespace::of_process(dnsmasq.process()?.0).ok();
+        let nameless = || {
+            let (pid, _) = dnsmasq.process()?;
+            Namespace::of_process(pid).ok()
+        };
         let namespace = match Namespace::open(&name).ok().or_else(nameless) {
             Some(namespace) => namespace,
             None => {
@@ -182,7 +185,9 @@ impl LiveRouter {
             let presence = &mut self.presence;
             inside(self.number, &self.namespace, || presence.locate(order))?;
         }
-        repairs.extend(touched.into_iter().filter(|_| is_known));
+        if is_known {
+            repairs.extend(touched);
+        }
         Ok(repairs)
     }
 
@@ -261,7 +266,8 @@ impl LiveRouter {
     /// already be connected to the uplink.
     pub(crate) fn announce(&mut self) -> Result<(), NetworkError> {
         let bridged = self.order.as_ref().filter(|order| order.lan.is_some());
-        let Some((order, known)) = bridged.zip(self.known.as_ref()) else { return Ok(()) };
+        let Some(order) = bridged else { return Ok(()) };
+        let Some(known) = &self.known else { return Ok(()) };
         let presence = &mut self.presence;
         inside(self.number, &self.namespace, || presence.announce(order, &known.ports()))
     }

@@ -192,8 +192,9 @@ fn only_address_in(rows: &[LinkRow]) -> Option<IpAddr> {
         .addr_info
         .iter()
         .filter_map(|info| info.local)
-        .filter(|it| matches!(it, IpAddr::V4(it) if !it.is_link_local()));
-    addresses.next().filter(|_| addresses.next().is_none())
+        .filter(|address| matches!(address, IpAddr::V4(v4) if !v4.is_link_local()));
+    let first = addresses.next()?;
+    if addresses.next().is_some() { None } else { Some(first) }
 }
 
 /// Every interface, with the bytes that it received and sent.
@@ -261,8 +262,11 @@ pub(crate) fn ours(
 ) -> Result<Links, NetworkError> {
     let mut seen = Links::default();
     for row in rows {
-        let link =
-            row.as_link(tunnels.get(row.name()).map_or_else(|| row.kind(router), |it| Kind::Tunnel(*it)));
+        let kind = match tunnels.get(row.name()) {
+            Some(tunnel) => Kind::Tunnel(*tunnel),
+            None => row.kind(router),
+        };
+        let link = row.as_link(kind);
         match link.kind {
             Kind::Foreign => continue,
             // Ignore a VLAN's addresses, which only another program can have assigned.

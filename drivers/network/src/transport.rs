@@ -85,9 +85,10 @@ impl Transport {
     pub(crate) fn encrypt(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
         let is_on = order.encryption == TunnelEncryption::On;
         self.blocks_clear_text = Some(is_on);
-        match is_on.then(|| self.key().ok()).flatten() {
-            Some(key) => self.wireguard.ensure(key, &order.keys),
-            None => self.wireguard.remove().map(|()| vec![]),
+        if is_on && let Ok(key) = self.key() {
+            self.wireguard.ensure(key, &order.keys)
+        } else {
+            self.wireguard.remove().map(|()| vec![])
         }
     }
 

@@ -44,9 +44,16 @@ pub(crate) struct WireGuard {
     marker: PathBuf,
     key: Option<WireGuardKey>,
     lacked: Option<(Instant, Missing)>,
-    /// This node's key and the peers that were set up last, with the resulting `listing`, against which later
-    /// changes are detected.
-    applied: Option<(WireGuardKey, Peers, String)>,
+    applied: Option<Applied>,
+}
+
+/// This node's key and the peers that were set up last, with the resulting `listing`, against which later
+/// changes are detected.
+#[derive(Debug)]
+struct Applied {
+    key: WireGuardKey,
+    peers: Peers,
+    listing: String,
 }
 
 fn probe() -> Result<(), Missing> {
@@ -153,16 +160,21 @@ impl WireGuard {
     /// changed.
     pub(crate) fn ensure(&mut self, own: WireGuardKey, peers: &Peers) -> Result<Vec<String>, NetworkError> {
         let last = self.applied.take();
-        let is_touched = last.as_ref().is_some_and(|(_, _, listed)| *listed != self.listing());
-        let listed = match last {
-            Some((key, last, listed)) if !is_touched && key == own && last == *peers => listed,
+        let is_touched = last.as_ref().is_some_and(|last| last.listing != self.listing());
+        let listing = match last {
+            Some(last) if !is_touched && last.key == own && last.peers == *peers => last.listing,
             Some(_) | None => self.set_up(peers).map(|()| self.listing())?,
         };
 
         // Use loose reverse path filtering, because replies take another route than the strict filter expects.
         settings::ensure(&format!("ipv4/conf/{WIREGUARD}/rp_filter"), "2")?;
-        self.applied = Some((own, peers.clone(), listed));
-        Ok(is_touched.then(|| "WireGuard's device or routing was changed".to_owned()).into_iter().collect())
+        self.applied = Some(Applied { key: own, peers: peers.clone(), listing });
+
+        let mut repairs = Vec::new();
+        if is_touched {
+            repairs.push("WireGuard's device or routing was changed".to_owned());
+        }
+        Ok(repairs)
     }
 
     fn set_up(&self, peers: &Peers) -> Result<(), NetworkError> {

@@ -159,7 +159,7 @@ fn listing() -> String {
 fn check_mirror(name: &str) -> Result<(), NetworkError> {
     let rows = seen::links()?;
     let is_used = |row: &LinkRow| {
-        let is_link_local = |it| matches!(it, IpAddr::V6(it) if it.is_unicast_link_local());
+        let is_link_local = |address| matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
         row.addresses().any(|(address, _)| !is_link_local(address))
             || row.master().is_some_and(|master| master != "ovs-system")
             || rows.iter().any(|other| other.vlan().is_some_and(|(_, on)| on == name))
@@ -326,10 +326,12 @@ impl TunnelLayer for Ovs {
             Some(_) | None => self.set_up(underlay).map(|()| listing())?,
         };
         *prepared = Some((underlay.clone(), listed));
-        Ok(is_touched
-            .then(|| format!("Open vSwitch had restarted, or bridge {BRIDGE} was changed"))
-            .into_iter()
-            .collect())
+
+        let mut repairs = Vec::new();
+        if is_touched {
+            repairs.push(format!("Open vSwitch had restarted, or bridge {BRIDGE} was changed"));
+        }
+        Ok(repairs)
     }
 
     fn release(&self) -> Result<(), NetworkError> {

@@ -111,7 +111,8 @@ impl History {
             self.streak = 0;
             self.ages.clear();
         }
-        (self.rounds, self.streak) = (self.rounds.saturating_add(1), self.streak.saturating_add(1));
+        self.rounds = self.rounds.saturating_add(1);
+        self.streak = self.streak.saturating_add(1);
         let verdict = if self.streak >= VERDICT_ROUNDS { outcome } else { UplinkState::Uncertain };
         (self.rounds >= VERDICT_ROUNDS).then_some(verdict)
     }

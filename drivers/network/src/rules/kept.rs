@@ -49,7 +49,10 @@ impl Kept {
                 Since::Unknown => self.has_changed()?,
             };
 
-        let changes = self.loaded.take().filter(|_| !is_touched).map(|loaded| wanted.changes(&loaded));
+        let changes = match self.loaded.take() {
+            Some(loaded) if !is_touched => Some(wanted.changes(&loaded)),
+            _ => None,
+        };
         if changes.as_ref().is_none_or(|changes| !changes.is_empty()) {
             self.listing = None;
             self.load(wanted, changes.as_deref())?;

@@ -112,8 +112,9 @@ fn tidy(pem: &str) -> String {
 }
 
 fn parse<'a>(der: &'a CertificateDer<'_>) -> io::Result<X509Certificate<'a>> {
-    let parsed = parse_x509_certificate(der);
-    Ok(parsed.map_err(|error| invalid(texts::certificate_in_file_damaged(&error)))?.1)
+    let (_, certificate) =
+        parse_x509_certificate(der).map_err(|error| invalid(texts::certificate_in_file_damaged(&error)))?;
+    Ok(certificate)
 }
 
 fn host(name: &GeneralName<'_>) -> Option<String> {

@@ -28,7 +28,8 @@ pub async fn start_tls(stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
 pub async fn served_certificate(stream: TcpStream, host: &str) -> io::Result<CertificateInfo> {
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let secured = tls::connector()?.connect(name, stream).await?;
-    certificate::describe(secured.get_ref().1.peer_certificates().unwrap_or_default())
+    let (_, session) = secured.get_ref();
+    certificate::describe(session.peer_certificates().unwrap_or_default())
 }
 
 pub struct Page {

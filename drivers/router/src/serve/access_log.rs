@@ -78,7 +78,7 @@ impl AccessLog {
             let _ = timeout(FLUSH_INTERVAL, self.burst.notified()).await;
 
             let result = self.flush().await;
-            if let (Err(error), false) = (&result, was_failing) {
+            if !was_failing && let Err(error) = &result {
                 tracing::warn!(%error, "cannot write an access log; its lines are dropped");
             }
             was_failing = result.is_err();

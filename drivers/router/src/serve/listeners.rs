@@ -94,21 +94,22 @@ impl Listeners {
         let mut wanted = BTreeMap::new();
         if !is_retired {
             for endpoint in table.services.keys() {
-                match endpoint
-                    .namespace
-                    .as_deref()
-                    .map(|namespace| *ids.entry(namespace).or_insert_with(|| namespace_id(namespace)))
-                {
-                    Some(None) => None,
-                    id => wanted.insert(endpoint, id.flatten()),
+                let Some(namespace) = endpoint.namespace.as_deref() else {
+                    wanted.insert(endpoint, None);
+                    continue;
                 };
+                if let Some(id) = *ids.entry(namespace).or_insert_with(|| namespace_id(namespace)) {
+                    wanted.insert(endpoint, Some(id));
+                }
             }
         }
 
         let is_stale = |(endpoint, listener): &(&Endpoint, &Listener)| {
             wanted.get(endpoint) != Some(&listener.bound.namespace_id)
         };
-        for endpoint in self.open.iter().filter(is_stale).map(|it| it.0.clone()).collect::<Vec<_>>() {
+        let stale: Vec<Endpoint> =
+            self.open.iter().filter(is_stale).map(|(endpoint, _)| endpoint.clone()).collect();
+        for endpoint in stale {
             if let Some(Listener { task, .. }) = self.open.remove(&endpoint) {
                 task.abort();
                 // Wait for the listener to close: its port may be needed right away.

@@ -74,7 +74,8 @@ impl Table {
         for (name, pool) in routing.pools {
             table.add_pool(name, pool, old, settings);
         }
-        (table.login_host, table.trusted_proxies) = (routing.login_host, routing.trusted_proxies);
+        table.login_host = routing.login_host;
+        table.trusted_proxies = routing.trusted_proxies;
         table.disabled_accounts = routing.disabled_accounts;
 
         let mut restricted_pools = BTreeMap::new();

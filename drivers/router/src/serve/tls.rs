@@ -32,8 +32,11 @@ impl Certificates {
         let mut new = Self::default();
         for HostCertificate { hosts, chain, key } in wanted {
             let id = digest(chain.as_bytes()) + &digest(key.as_bytes());
-            let known = old.parsed.get(&id).cloned();
-            let certified = match known.map_or_else(|| certificate::load(chain, key).map(Arc::new), Ok) {
+            let loaded = match old.parsed.get(&id) {
+                Some(known) => Ok(known.clone()),
+                None => certificate::load(chain, key).map(Arc::new),
+            };
+            let certified = match loaded {
                 Ok(certified) => certified,
                 Err(error) => {
                     problems.push(format!("the certificate for {} is not served: {error}", hosts.join(", ")));

@@ -52,7 +52,8 @@ async fn handshake(client: &Client, stream: Box<dyn Stream>) -> Option<(Box<dyn 
     let server = &client.server;
     let stream =
         timeout(server.settings.limits.header_time, server.acceptor.accept(stream)).await.ok()?.ok()?;
-    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    let (_, session) = stream.get_ref();
+    let is_http2 = session.alpn_protocol() == Some(b"h2");
     Some((Box::new(stream), is_http2))
 }
 

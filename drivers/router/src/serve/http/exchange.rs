@@ -36,7 +36,7 @@ pub(super) async fn answer(busy: Busy, request: Request<Incoming>, others: usize
     let mut record = None;
 
     let is_concurrent = !is_http1 && others > 0;
-    let permit = is_concurrent.then(|| client.permit.another()).flatten();
+    let permit = if is_concurrent { client.permit.another() } else { None };
     let mut response = match is_concurrent && permit.is_none() {
         true => pages::error(Failure::TooManyRequests, ""),
         false => route(client, permit.as_ref().unwrap_or(&client.permit), request, &mut record).await,
@@ -80,7 +80,8 @@ async fn route(
     let visitor = Visitor::of(client, &head.headers, &table.trusted_proxies);
     let is_allowed = client.app.is_none_or(|app| table.has_route_of(&host.name, app));
     let is_login = is_allowed && table.login_host.as_deref() == Some(&*host.name);
-    let route = table.route(&host.name, head.uri.path()).filter(|_| is_allowed && !is_login).cloned();
+    let route =
+        if is_allowed && !is_login { table.route(&host.name, head.uri.path()).cloned() } else { None };
     let https_port = table.https_port;
     drop(table);
     let project = route.as_ref().and_then(|route| route.pool.as_ref()?.project);

@@ -114,7 +114,8 @@ impl<'a> Forward<'a> {
             drop(table);
             let sticky = pool.cookie.as_ref().and_then(|name| headers::cookie(&self.head.headers, name));
             let own = self.client.private.backend_in(&pool);
-            let Some(choice) = pool.choose(&tried, own.as_ref().map(|it| &*it.cookie).or(sticky)) else {
+            let preferred = own.as_ref().map(|backend| &*backend.cookie).or(sticky);
+            let Some(choice) = pool.choose(&tried, preferred) else {
                 if !pool.holds_requests || held_since.get_or_insert_with(Instant::now).elapsed() >= HOLD_TIME
                 {
                     break;
@@ -144,7 +145,10 @@ impl<'a> Forward<'a> {
                     return Ok(Forwarded { response, lease: choice.lease, reusable, new_cookie });
                 }
                 Err(Failed::Undelivered) => failure = Failure::Unreachable,
-                Err(Failed::Sent) if self.is_repeatable => (sent, failure) = (sent + 1, Failure::BadResponse),
+                Err(Failed::Sent) if self.is_repeatable => {
+                    sent += 1;
+                    failure = Failure::BadResponse;
+                }
                 Err(Failed::Sent) => return Err(Failure::BadResponse),
                 Err(Failed::Finally(failure)) => return Err(failure),
             }

@@ -50,15 +50,22 @@ pub(in crate::serve) struct Connection {
 
 /// Idle connections, with the most recently used last. Each is reused only on the thread that drives it.
 #[derive(Default)]
-pub(in crate::serve) struct IdleConnections(Mutex<Vec<(Instant, ThreadId, Connection)>>);
+pub(in crate::serve) struct IdleConnections(Mutex<Vec<IdleConnection>>);
+
+struct IdleConnection {
+    since: Instant,
+    thread: ThreadId,
+    connection: Connection,
+}
 
 impl IdleConnections {
     pub fn put(&self, connection: Connection) {
         let here = thread::current().id();
         let mut idle = lock(&self.0);
-        let has_space = idle.len() < IDLE_MAX || idle.iter().filter(|it| it.1 == here).count() < IDLE_MAX;
+        let has_space =
+            idle.len() < IDLE_MAX || idle.iter().filter(|entry| entry.thread == here).count() < IDLE_MAX;
         if has_space && !connection.sender.is_closed() {
-            idle.push((Instant::now(), here, connection));
+            idle.push(IdleConnection { since: Instant::now(), thread: here, connection });
         }
     }
 
@@ -74,12 +81,12 @@ impl IdleConnections {
     fn pop(&self) -> Option<Connection> {
         let here = thread::current().id();
         let mut idle = lock(&self.0);
-        let at = idle.iter().rposition(|it| it.1 == here)?;
-        Some(idle.remove(at).2)
+        let at = idle.iter().rposition(|entry| entry.thread == here)?;
+        Some(idle.remove(at).connection)
     }
 
     pub fn expire(&self, now: Instant) {
-        lock(&self.0).retain(|(since, ..)| now - *since < IDLE_TIME);
+        lock(&self.0).retain(|entry| now - entry.since < IDLE_TIME);
     }
 
     pub fn clear(&self) {

@@ -213,7 +213,10 @@ impl Visit<'_> {
 
     fn start_login(&self) -> Result<Response<Content>, Failure> {
         // Reuse an existing state cookie, because logins in progress in other tabs are bound to it.
-        let cookie = self.cookie(STATE_COOKIE).map_or_else(random_text, Ok)?;
+        let cookie = match self.cookie(STATE_COOKIE) {
+            Some(cookie) => cookie,
+            None => random_text()?,
+        };
         let target = self.head.uri.path_and_query().map_or("/", |path| path.as_str());
         let query =
             encode(&[("host", &*self.host.name), ("to", target), ("state", state_of(&cookie).as_str())]);

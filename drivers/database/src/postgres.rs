@@ -157,7 +157,7 @@ impl Postgres {
 
     /// Runs SQL, and returns the rows of its last statement.
     async fn query(&self, statement: &str) -> io::Result<Vec<Vec<String>>> {
-        let asked = async {
+        let query = async {
             let mut client = self.client.lock().await;
             if client.as_ref().is_none_or(Client::is_closed) {
                 *client = Some(self.connect("postgres").await?);
@@ -167,8 +167,9 @@ impl Postgres {
         };
 
         let silent = || io::Error::other("PostgreSQL does not answer");
-        let said = self.site.vitals().while_working(STATEMENT_TIMEOUT, asked).await.ok_or_else(silent)??;
-        let rows = said.into_iter().filter_map(|message| match message {
+        let messages =
+            self.site.vitals().while_working(STATEMENT_TIMEOUT, query).await.ok_or_else(silent)??;
+        let rows = messages.into_iter().filter_map(|message| match message {
             SimpleQueryMessage::Row(row) => {
                 Some((0..row.len()).map(|at| row.get(at).unwrap_or_default().to_owned()).collect())
             }

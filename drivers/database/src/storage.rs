@@ -54,8 +54,8 @@ fn output_of(program: &str, done: &Output) -> io::Result<String> {
     if done.status.success() {
         return Ok(String::from_utf8_lossy(&done.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&done.stderr);
-    Err(io::Error::other(format!("{program}: {}", said.lines().last().unwrap_or("it failed").trim())))
+    let stderr = String::from_utf8_lossy(&done.stderr);
+    Err(io::Error::other(format!("{program}: {}", stderr.lines().last().unwrap_or("it failed").trim())))
 }
 
 fn text(path: &Path) -> io::Result<&str> {

@@ -50,11 +50,11 @@ pub(crate) fn installed(engine: Engine) -> Option<String> {
 }
 
 fn printed(program: &Path) -> Option<String> {
-    let said = blocking::run(Command::new(program).arg("--version")).ok()?;
+    let output = blocking::run(Command::new(program).arg("--version")).ok()?;
     let is_version =
         |word: &&str| word.starts_with(|first: char| first.is_ascii_digit()) && word.contains('.');
     // The part after a dash is the distribution's suffix.
-    said.split_whitespace().find(is_version)?.split('-').next().map(str::to_owned)
+    output.split_whitespace().find(is_version)?.split('-').next().map(str::to_owned)
 }
 
 /// The locations of an engine version on this node.

@@ -89,7 +89,7 @@ pub(crate) fn listen() -> io::Result<OwnedFd> {
 }
 
 /// Returns the next packet, or `None` if none is waiting.
-fn hear(socket: &OwnedFd) -> io::Result<Option<Said>> {
+fn receive(socket: &OwnedFd) -> io::Result<Option<Said>> {
     loop {
         let mut buffer = [0; 64];
         match recv(socket, &mut buffer[..], RecvFlags::empty()) {
@@ -204,7 +204,7 @@ fn request(
     let mut answered = BTreeMap::new();
     let until = Instant::now() + within;
     while answered.len() < addresses.len() {
-        while let Some(said) = hear(&socket)? {
+        while let Some(said) = receive(&socket)? {
             if counts(&said) && addresses.contains(&said.address) {
                 answered.insert(said.address, said.mac);
             }

@@ -203,9 +203,9 @@ impl Ways {
                 continue;
             };
 
-            let way =
+            let next_hop =
                 format!("via {} dev {}", names::transit_address(router, End::Router), names::transit(router));
-            ways.routes.insert(format!("{address} table {TABLE}"), way);
+            ways.routes.insert(format!("{address} table {TABLE}"), next_hop);
             ways.proxies.insert(format!("proxy {address} dev {}", ordered.device), String::new());
         }
 

@@ -155,8 +155,8 @@ impl Links {
                 .filter(|route| segment.services.iter().all(|own| own.address != route.via))
             {
                 if segment.subnets.iter().any(|subnet| subnet.range.contains(route.via)) {
-                    let way = format!("via {} dev {}", route.via, names::bridge(*number));
-                    wanted.routes.insert(format!("{} metric {STATIC_METRIC}", route.to), way);
+                    let next_hop = format!("via {} dev {}", route.via, names::bridge(*number));
+                    wanted.routes.insert(format!("{} metric {STATIC_METRIC}", route.to), next_hop);
                 }
             }
 
@@ -315,12 +315,12 @@ impl Links {
         let in_order =
             |has_place: bool| self.links.iter().filter(move |(_, l)| l.place.is_some() == has_place);
         for (name, link) in in_order(false).chain(in_order(true)) {
-            let there = seen.links.get(name);
-            if there.is_none() {
+            let existing = seen.links.get(name);
+            if existing.is_none() {
                 link.make(name, &mut steps);
             }
 
-            if there != Some(link) {
+            if existing != Some(link) {
                 if matches!(link.kind, Kind::Transit { .. }) {
                     // Disable IPv6 address generation, because only IPv4 goes outside. This needs its own
                     // command: within one request the kernel applies `up` first, and can generate an address.

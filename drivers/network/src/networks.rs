@@ -64,7 +64,7 @@ impl Networks {
 
         // Wrap the ARP socket as a UDP socket, because Tokio reads all datagram sockets the same way.
         let arp = UdpSocket::from_std(arp.into()).map_err(|error| NetworkError::arp(&error))?;
-        tasks.spawn(give_way(arp, shared.held.clone(), Arc::downgrade(&driver)));
+        tasks.spawn(yield_announced_ips(arp, shared.held.clone(), Arc::downgrade(&driver)));
         let visits = Arc::new(StdMutex::new(Some(visits)));
         Ok(Self { driver, shared, probes, visits, _tasks: Arc::new(tasks) })
     }
@@ -196,10 +196,10 @@ impl Networks {
 }
 
 /// Stops answering ARP for floating IPs that another machine announces.
-async fn give_way(arp: UdpSocket, held: Held, driver: Weak<Mutex<Driver>>) {
+async fn yield_announced_ips(arp: UdpSocket, held: Held, driver: Weak<Mutex<Driver>>) {
     let mut packet = [0; 64];
     loop {
-        let said = match arp.recv(&mut packet).await {
+        let message = match arp.recv(&mut packet).await {
             Ok(length) => arp::parse(&packet[..length]),
             // One interface has gone down, but the socket still receives from the other interfaces.
             Err(error) if error.kind() == ErrorKind::NetworkDown => None,
@@ -209,17 +209,17 @@ async fn give_way(arp: UdpSocket, held: Held, driver: Weak<Mutex<Driver>>) {
             }
         };
 
-        let Some(said) = said.filter(|said| said.is_announcement) else { continue };
-        let own = lock(&held).get(&said.address).map(|(_, mac)| *mac);
-        if own.is_none_or(|own| own == said.mac || own == said.to) {
+        let Some(message) = message.filter(|message| message.is_announcement) else { continue };
+        let own = lock(&held).get(&message.address).map(|(_, mac)| *mac);
+        if own.is_none_or(|own| own == message.mac || own == message.to) {
             continue;
         }
 
-        let heard = Instant::now();
+        let received_at = Instant::now();
         let Some(driver) = driver.upgrade() else { return };
         let mut driver = driver.lock_owned().await;
-        if let Err(error) = blocking(move || driver.lose(said.address, heard)).await {
-            tracing::warn!(address = %said.address, %error, "another machine has this floating address, and so does this node");
+        if let Err(error) = blocking(move || driver.lose(message.address, received_at)).await {
+            tracing::warn!(address = %message.address, %error, "another machine has this floating address, and so does this node");
         }
     }
 }

@@ -60,16 +60,18 @@ impl Presence {
 
         for (number, segment) in &router.segments {
             for subnet in &segment.subnets {
-                let asked: BTreeSet<_> =
+                let in_subnet: BTreeSet<_> =
                     targets.iter().copied().filter(|at| subnet.range.contains((*at).into())).collect();
-                if asked.is_empty() {
+                if in_subnet.is_empty() {
                     continue;
                 }
                 let IpAddr::V4(address) = subnet.gateway else { continue };
                 let Some(index) = index_of(&names::bridge(*number))? else { continue };
 
                 let speaker = Speaker { index, mac: names::GATEWAY_MAC, address };
-                for (target, mac) in arp::ask(speaker, &asked).map_err(|error| NetworkError::arp(&error))? {
+                for (target, mac) in
+                    arp::ask(speaker, &in_subnet).map_err(|error| NetworkError::arp(&error))?
+                {
                     let mut pairs = segment.here.iter().flat_map(|port| &port.filter.pairs);
                     match pairs.any(|(_, local)| *local == mac) {
                         true => self.held.insert(target),

@@ -254,8 +254,8 @@ impl Package {
         let has = files.iter().map(PackageFile::size_bytes).sum::<u64>();
         let needs = file.size_bytes.unwrap_or(0);
         if extents.is_none() && has < needs {
-            let what = format!("{} is truncated: it has {has} of {needs} bytes", file.name);
-            return Err(Error::invalid(what).remedy(COPY_AGAIN));
+            let message = format!("{} is truncated: it has {has} of {needs} bytes", file.name);
+            return Err(Error::invalid(message).remedy(COPY_AGAIN));
         }
 
         let data = extents.clone().unwrap_or_else(|| files.clone());

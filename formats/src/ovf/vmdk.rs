@@ -21,9 +21,9 @@ pub fn extents(file: &PackageFile, folder: &Folder) -> Result<Option<Vec<Package
 
     let text = file.text()?;
     if text.lines().any(|line| line.trim_start().starts_with("parentFileNameHint")) {
-        let what = format!("{} holds only the changes to a parent disk in another file", file.name);
+        let message = format!("{} holds only the changes to a parent disk in another file", file.name);
         return Err(
-            Error::invalid(what).remedy("delete the VM's snapshots in VMware, or export the VM as an OVA")
+            Error::invalid(message).remedy("delete the VM's snapshots in VMware, or export the VM as an OVA")
         );
     }
 
@@ -40,10 +40,10 @@ pub fn extents(file: &PackageFile, folder: &Folder) -> Result<Option<Vec<Package
 
 fn extent(descriptor: &PackageFile, line: &str, folder: &Folder) -> Result<PackageFile> {
     let Some((name, start, bytes)) = flat(line) else {
-        let what = format!("{} points to other files that are not flat extents", descriptor.name);
+        let message = format!("{} points to other files that are not flat extents", descriptor.name);
         let convert = format!("qemu-img convert -f vmdk -O qcow2 {} whole.qcow2", quoted(&descriptor.name));
         return Err(
-            Error::invalid(what).remedy(format!("export the VM as an OVA, or join the parts: {convert}"))
+            Error::invalid(message).remedy(format!("export the VM as an OVA, or join the parts: {convert}"))
         );
     };
 
@@ -51,8 +51,8 @@ fn extent(descriptor: &PackageFile, line: &str, folder: &Folder) -> Result<Packa
     let has = file.size_bytes();
     let needs = start.saturating_add(bytes);
     if has < needs {
-        let what = format!("{name} is truncated: it has {has} of {needs} bytes");
-        return Err(Error::invalid(what).remedy("copy or export it again"));
+        let message = format!("{name} is truncated: it has {has} of {needs} bytes");
+        return Err(Error::invalid(message).remedy("copy or export it again"));
     }
 
     Ok(PackageFile { range: file.range.start + start..file.range.start + needs, ..file })

@@ -111,10 +111,10 @@ fn prepare(backup_store: &Path, id: ResourceId) -> io::Result<()> {
 }
 
 fn answer(to: DuplexStream, text: impl FnOnce() -> String + Send + 'static) {
-    tokio::spawn(async move { say(to, spawn_blocking(text).await?).await });
+    tokio::spawn(async move { send_and_close(to, spawn_blocking(text).await?).await });
 }
 
-async fn say(mut to: DuplexStream, text: String) -> io::Result<()> {
+async fn send_and_close(mut to: DuplexStream, text: String) -> io::Result<()> {
     to.write_all(text.as_bytes()).await?;
     to.shutdown().await
 }
@@ -224,7 +224,7 @@ async fn take(path: &Path, from: DuplexStream, has_room: impl Fn() -> io::Result
     let path = path.to_owned();
     spawn_blocking(move || fs::rename(&half, &path).and_then(|()| sync_dir(path.parent().unwrap_or(&path))))
         .await??;
-    say(from.into_inner(), "kept\n".into()).await
+    send_and_close(from.into_inner(), "kept\n".into()).await
 }
 
 fn age(path: &Path) -> Duration {

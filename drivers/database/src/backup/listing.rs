@@ -126,11 +126,11 @@ impl ArchiveListing {
     }
 
     fn behind(&self, spec: &Database) -> io::Error {
-        let what = match self.until(spec) {
+        let cause = match self.until(spec) {
             Some(until) => format!("its archive on the servers that are up ends at {}", text(until)),
             None => "no server that is up has a full backup of it".to_owned(),
         };
-        io::Error::other(format!("{what}. See why: scpctl db show {}", self.database))
+        io::Error::other(format!("{cause}. See why: scpctl db show {}", self.database))
     }
 
     /// The chains to send, the oldest first; none if the target has everything. `sent` is the target's newest chain. Without one,

@@ -58,9 +58,9 @@ impl MariaDb {
             me.0
         );
 
-        let said = self.site.sandboxes.run(&self.site.name, &["sh", "-c", &count], &[]).await?;
-        let said: Vec<&str> = said.lines().collect();
-        let [count, last, first] = said[..] else {
+        let output = self.site.sandboxes.run(&self.site.name, &["sh", "-c", &count], &[]).await?;
+        let lines: Vec<&str> = output.lines().collect();
+        let [count, last, first] = lines[..] else {
             return Err(io::Error::other("its log is not understood"));
         };
         if count == "0" {

@@ -154,7 +154,7 @@ impl Client {
             let statements = statements.to_vec();
             let session = session.clone();
             let mut connection = session.connection.clone().lock_owned().await;
-            tokio::task::spawn_blocking(move || client.ask_now(&session, &mut connection, &statements))
+            tokio::task::spawn_blocking(move || client.ask_blocking(&session, &mut connection, &statements))
                 .await?
         };
 
@@ -171,7 +171,7 @@ impl Client {
         })
     }
 
-    fn ask_now(
+    fn ask_blocking(
         &self,
         session: &Session,
         connection: &mut Option<Conn>,

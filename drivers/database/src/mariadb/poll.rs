@@ -95,7 +95,7 @@ impl MariaDb {
         if is_following
             && let Some(replica) = replica
             && let Ok(answer) = self.inquire(Some(position)).await
-            && self.is_to_join(&replica, &answer)
+            && self.should_reconnect(&replica, &answer)
         {
             self.join(answer.is_asked).await?;
         }

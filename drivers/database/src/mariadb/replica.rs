@@ -146,7 +146,7 @@ impl MariaDb {
     /// Whether this replica must reconnect to the primary: to start or stop acknowledging, or because commits are stalled.
     /// MariaDB 10.11 waits for ever for a replica that connected and left unnoticed, until another connection arrives.
     /// Reconnecting discards a partly received transaction, so commits do not count as stalled while one is arriving.
-    pub(super) fn is_to_join(&self, replica: &Replica, answer: &Answer) -> bool {
+    pub(super) fn should_reconnect(&self, replica: &Replica, answer: &Answer) -> bool {
         let joined = *lock(&self.joined);
         let is_new = joined.is_some_and(|at| at.elapsed() < JOIN_EVERY);
         let mut stall = lock(&self.stall);

@@ -135,8 +135,9 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember, commits: Commi
     let EnsureMember { users, schemas, extensions, .. } = asked;
     let mut changes = Vec::new();
     let mut for_dumps = installation(client).await?;
-    let there = names(client, "SELECT SCHEMA_NAME AS name FROM information_schema.SCHEMATA").await?;
-    let new = schemas.iter().filter(|schema| !there.contains(schema.as_str()));
+    let existing_schemas =
+        names(client, "SELECT SCHEMA_NAME AS name FROM information_schema.SCHEMATA").await?;
+    let new = schemas.iter().filter(|schema| !existing_schemas.contains(schema.as_str()));
     let collation = asked.locale.as_deref().and_then(locale::mariadb_collation);
     let collate = collation.map(|name| format!(" CHARACTER SET utf8mb4 COLLATE {name}")).unwrap_or_default();
     changes.extend(new.map(|schema| format!("CREATE DATABASE {}{collate}", quoted_name(schema.as_str()))));

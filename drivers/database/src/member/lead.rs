@@ -59,7 +59,7 @@ impl RunningMember {
             self.request_switchover(engine);
         }
 
-        let is_restart_requested = self.is_to_restart(order, has_followers);
+        let is_restart_requested = self.should_restart(order, has_followers);
         if is_restart_requested {
             self.lift_refusal(engine).await;
         }
@@ -182,7 +182,7 @@ impl RunningMember {
 
     /// Whether the primary should perform a requested restart now. It waits until the replicas, which restart
     /// immediately, are back, so that the first commits after its restart do not wait for them.
-    fn is_to_restart(&mut self, order: &EnsureMember, has_followers: bool) -> bool {
+    fn should_restart(&mut self, order: &EnsureMember, has_followers: bool) -> bool {
         if self.note().restarts >= order.restarts {
             self.restart_since = None;
             return false;

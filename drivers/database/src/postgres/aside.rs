@@ -60,9 +60,9 @@ impl Postgres {
         );
 
         let count = format!("TZ=UTC {dump} | awk '{COUNT}'; {dump} | tail -n 1 | sed '{PLACE}'");
-        let said = self.site.sandboxes.run(&self.site.name, &["sh", "-c", &count], &[]).await?;
-        let said: Vec<&str> = said.lines().collect();
-        let [count, begun, last] = said[..] else { return Ok(None) };
+        let output = self.site.sandboxes.run(&self.site.name, &["sh", "-c", &count], &[]).await?;
+        let lines: Vec<&str> = output.lines().collect();
+        let [count, begun, last] = lines[..] else { return Ok(None) };
         let (Some(first), Some(last)) = (file_of(&left_at), file_of(last)) else { return Ok(None) };
         if count == "0" {
             return Ok(None);

@@ -121,9 +121,10 @@ impl NodeSide {
         let rows = seen::links()?;
         let devices: BTreeSet<&String> = arriving.iter().map(|movable| &movable.device).collect();
         for device in devices {
-            let there: Vec<&Movable> = arriving.iter().filter(|movable| movable.device == *device).collect();
+            let on_device: Vec<&Movable> =
+                arriving.iter().filter(|movable| movable.device == *device).collect();
             if let Some(speaker) = uplinks::speaker(device, &rows, self.config.own_address) {
-                self.handover.take_over(&there, speaker);
+                self.handover.take_over(&on_device, speaker);
             }
         }
 

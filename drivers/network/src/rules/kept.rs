@@ -68,9 +68,9 @@ impl Kept {
     }
 
     fn has_changed(&mut self) -> Result<bool, NetworkError> {
-        let there = self.listed()?;
-        let has_changed = self.listing.as_ref().is_some_and(|listing| *listing != there);
-        self.listing = Some(there);
+        let current = self.listed()?;
+        let has_changed = self.listing.as_ref().is_some_and(|listing| *listing != current);
+        self.listing = Some(current);
         Ok(has_changed)
     }
 

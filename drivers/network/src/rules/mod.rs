@@ -129,23 +129,23 @@ impl Table {
     /// Writes the changes from `old`. New chains are added before the rules and elements that jump to them, and old
     /// ones are deleted afterwards.
     fn changes(&self, old: &Self, table: &str, text: &mut String) {
-        let mut say = |line: String| writeln!(text, "{line}").expect(WRITES);
+        let mut emit = |line: String| writeln!(text, "{line}").expect(WRITES);
         let new_sets = self.sets.iter().filter(|(name, _)| !old.sets.contains_key(*name));
-        new_sets.for_each(|(name, set)| say(format!("add {} {table} {name} {{ {}; }}", set.word, set.of)));
+        new_sets.for_each(|(name, set)| emit(format!("add {} {table} {name} {{ {}; }}", set.word, set.of)));
 
         let changed = self.chains.iter().filter(|(name, chain)| old.chains.get(*name) != Some(chain));
         for (name, chain) in changed.clone() {
             match old.chains.contains_key(name) {
-                true => say(format!("flush chain {table} {name}")),
+                true => emit(format!("flush chain {table} {name}")),
                 false => {
                     let hook = chain.hook.map(|hook| format!(" {{ {hook} }}")).unwrap_or_default();
-                    say(format!("add chain {table} {name}{hook}"));
+                    emit(format!("add chain {table} {name}{hook}"));
                 }
             }
         }
 
         for (name, chain) in changed {
-            chain.rules.iter().for_each(|rule| say(format!("add rule {table} {name} {rule}")));
+            chain.rules.iter().for_each(|rule| emit(format!("add rule {table} {name} {rule}")));
         }
 
         let none = Entries::new();
@@ -156,22 +156,22 @@ impl Table {
             let mut gone = old.iter().filter(|(key, rest)| new.get(*key) != Some(rest)).peekable();
             if gone.peek().is_some() {
                 let keys = gone.map(|(key, _)| (key, &NOTHING));
-                say(format!("delete element {table} {name} {}", braces(keys)));
+                emit(format!("delete element {table} {name} {}", braces(keys)));
             }
 
             let mut added = new.iter().filter(|(key, rest)| old.get(*key) != Some(rest)).peekable();
             if added.peek().is_some() {
-                say(format!("add element {table} {name} {}", braces(added)));
+                emit(format!("add element {table} {name} {}", braces(added)));
             }
         }
 
         for name in old.chains.keys().filter(|name| !self.chains.contains_key(*name)) {
-            say(format!("flush chain {table} {name}"));
-            say(format!("delete chain {table} {name}"));
+            emit(format!("flush chain {table} {name}"));
+            emit(format!("delete chain {table} {name}"));
         }
 
         for (name, set) in old.sets.iter().filter(|(name, _)| !self.sets.contains_key(*name)) {
-            say(format!("delete {} {table} {name}", set.word));
+            emit(format!("delete {} {table} {name}", set.word));
         }
     }
 }

@@ -207,15 +207,15 @@ fn filter(router: &Router, ports: &[&LocalPort]) -> Table {
     table.chain("forward", Chain::hooked(forward, forward_rules(router)));
 
     let input = "type filter hook input priority filter; policy drop;";
-    let mut asked = lines(INPUT);
-    asked.push(format!("iifname \"br*\" ip daddr {METADATA} tcp dport 80 accept"));
-    asked.push(format!(
+    let mut input_rules = lines(INPUT);
+    input_rules.push(format!("iifname \"br*\" ip daddr {METADATA} tcp dport 80 accept"));
+    input_rules.push(format!(
         "iifname \"{OUTSIDE}\" ip saddr {TRANSIT} ip daddr {TRANSIT} udp dport {PROBE_PORT} accept"
     ));
 
     let services = router.segments.values().flat_map(|segment| &segment.services);
-    asked.extend(services.flat_map(service_rules));
-    table.chain("input", Chain::hooked(input, asked));
+    input_rules.extend(services.flat_map(service_rules));
+    table.chain("input", Chain::hooked(input, input_rules));
     table
 }
 

@@ -57,9 +57,9 @@ impl Saved {
     }
 
     pub(super) async fn write(&self, engine: &mut Wire) -> io::Result<()> {
-        let there = settings(engine).await?;
+        let current = settings(engine).await?;
         let mut statement = format!("SET @@SESSION.last_insert_id = {}", self.last_insert_id);
-        for setting in self.settings.iter().filter(|setting| !there.contains(setting)) {
+        for setting in self.settings.iter().filter(|setting| !current.contains(setting)) {
             statement += &assignment(setting).ok_or_else(malformed)?;
         }
         ask(engine, &[&[QUERY], statement.as_bytes()], Reply::Result).await.map(drop)

@@ -76,8 +76,8 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     let is_bound_user = gate.as_ref().is_some_and(|gate| gate.binding.user.as_str() == user);
     let roles = if proven.place == 0 { vec![user, former] } else { vec![former.clone(), user, former] };
     let mut login = Login { parameters, roles, client_key: proven.client_key };
-    let mut said = BytesMut::new();
-    let mut key = login.at_engine(ends, route, &mut said).await;
+    let mut replies = BytesMut::new();
+    let mut key = login.at_engine(ends, route, &mut replies).await;
 
     if key.is_ok()
         && let Some(gate) = gate.as_mut()
@@ -92,11 +92,11 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
         }
 
         if is_bound_user && let Some(role) = bound::restricted_role(ends, gate, &offered_user).await? {
-            said.clear();
-            key = login.become_restricted(role, ends, route, &mut said).await;
+            replies.clear();
+            key = login.become_restricted(role, ends, route, &mut replies).await;
         }
     }
-    ends.client.output.extend_from_slice(&said);
+    ends.client.output.extend_from_slice(&replies);
     Ok(Session { login, alias: route.alias(key?), traffic: Traffic::default(), saved: Vec::new(), gate })
 }
 

@@ -1,15 +1,15 @@
 //! A node's whole API: the server of `/v1` with OpenStack's API on the same listener.
 //!
 //! ```text
-//! scp-api ─▶ scp-openstack ─▶ scp-server ─▶ scp-backend ─▶ scp-client
+//! scp-api ─▶ scp-openstack ─▶ scp-server ─▶ scp-operations ─▶ scp-api-core ─▶ scp-backend ─▶ scp-client
 //! ```
 //! The server validates requests and converts them to commands; `control/state/` decides the effect of a command.
 
 use std::sync::Arc;
 
 use axum::Router;
+use scp_api_core::shared::Options;
 use scp_backend::Cluster;
-use scp_server::Options;
 
 /// One node's API: a router for the network and one for the local socket, which share the same limits.
 pub type Api = scp_server::Api<scp_openstack::OpenStack>;

@@ -16,7 +16,7 @@ const SECONDS_MAX: &str = "60";
 const NEED_ADDRESSES: [&str; 1] = ["second-server-takes-part"];
 
 /// Bugs in these files show only between two cities.
-const BETWEEN_CITIES: [&str; 2] = ["api/server/src/cities.rs", "node/src/federation/cities.rs"];
+const BETWEEN_CITIES: [&str; 2] = ["api/core/src/cities.rs", "node/src/federation/cities.rs"];
 
 /// Bugs in these files show when a server fails under a database or a volume.
 const NEED_POWER_CUTS: [&str; 2] =

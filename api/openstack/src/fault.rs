@@ -4,8 +4,11 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use scp_client::{problem::shown, v1::Problem};
-use scp_server::{Code, json_text};
+use scp_api_core::response::json_text;
+use scp_client::{
+    problem::{Code, shown},
+    v1::Problem,
+};
 use serde_json::{Value, json};
 
 use super::Service;

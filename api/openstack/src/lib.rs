@@ -46,14 +46,16 @@ use axum::{
     http::{HeaderValue, Method, StatusCode, header},
     response::{IntoResponse, Response},
 };
+use scp_api_core::{
+    response::{foreign, json_text},
+    run::Run,
+    shared::Server,
+    translation::Translation,
+};
+use scp_backend::internal;
 use scp_client::v1::{BODY_BYTES_MAX, Problem, REQUEST_ID};
 use scp_model::operation::Workflow;
-use scp_server::{
-    Server, Translation,
-    errors::internal,
-    frame, json_text,
-    operations::{Run, workflow},
-};
+use scp_operations::workflow;
 use serde::Serialize;
 use serde_json::Value;
 use uuid::Uuid;
@@ -121,7 +123,7 @@ impl Translation for OpenStack {
         let extensions = response.extensions_mut();
         let fault =
             match extensions.remove::<Fault>().or_else(|| extensions.remove::<Problem>().map(Fault::from)) {
-                None if response.status().as_u16() >= 400 => Some(frame::foreign(&mut response).await.into()),
+                None if response.status().as_u16() >= 400 => Some(foreign(&mut response).await.into()),
                 fault => fault,
             };
 

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use axum::{Router, http::StatusCode, routing::get};
+use scp_client::problem::Code;
 use scp_model::{
     Subject,
     resource::annotation::{AnnotationChange, ITEMS_MAX},
 };
-use scp_server::Code;
+use scp_server::routes::annotation::may_annotate;
 use serde_json::json;
 
 use super::{Cloud, Envelope, Fault, Id, Ids, Os, Reply, Result, Service, empty, input, ok};
@@ -54,7 +55,7 @@ async fn store(os: &mut Os, subject: Subject, change: AnnotationChange) -> Resul
     if let Subject::Vm(id) = subject
         && os.state.compute.vms.get(&id).is_some_and(|vm| vm.control.is_locked)
     {
-        os.may_annotate(subject)?;
+        may_annotate(os, subject)?;
         return Err(Fault::conflict(format!("Instance {id} is locked.")));
     }
 

@@ -1,4 +1,4 @@
-//! Requests of Nova and Cinder that are [operations](scp_server::operations).
+//! Requests of Nova and Cinder that are [operations](scp_operations).
 //!
 //! A handler checks its request and plans the [`Steps`]. It answers when they have ended, or when they have registered the
 //! image whose data they then copy. A step's error before that point is returned to the client.
@@ -6,14 +6,15 @@
 use std::pin::pin;
 
 use axum::Router;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    run::Run,
+};
 use scp_model::{
     ImageId, OperationId, ProjectId, Subject,
     operation::{OperationKind, Work, Workflow},
 };
-use scp_server::{
-    Action, Scope,
-    operations::{self, Prefer, Run, workflow},
-};
+use scp_operations::{Prefer, workflow};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -92,7 +93,7 @@ impl Steps {
         let mut call = os.step();
 
         work.parameters = workflow::seal(call.cluster(), work.project, &self).await?;
-        operations::perform(&mut call, id, Work::Workflow(work), Prefer::Wait).await?;
+        scp_operations::perform(&mut call, id, Work::Workflow(work), Prefer::Wait).await?;
         Ok(())
     }
 

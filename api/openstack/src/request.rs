@@ -7,19 +7,19 @@ use axum::{
     extract::{FromRequestParts, OriginalUri, RawPathParams},
     http::{Uri, request::Parts, uri::Authority},
 };
-use scp_backend::{Consistency, Snapshot};
-use scp_client::v1::Problem;
-use scp_model::{
-    ProjectId, ResourceKey, Subject, Timestamp, UserId,
-    resource::{Of, Resource},
-    vm::Vm,
-};
-use scp_server::{
-    Action, Code, Scope,
+use scp_api_core::{
+    authorize::{Action, Scope},
     call::{Call, Proof},
     credential::Credential,
     session, token,
     token_scope::TokenScope,
+};
+use scp_backend::{Consistency, Snapshot};
+use scp_client::{problem::Code, v1::Problem};
+use scp_model::{
+    ProjectId, ResourceKey, Subject, Timestamp, UserId,
+    resource::{Of, Resource},
+    vm::Vm,
 };
 use scp_state::{State, approvals::requester};
 use tokio::time::{Instant, sleep};

@@ -5,9 +5,14 @@ use axum::{
     http::Method,
     response::Response,
 };
-use scp_client::v1::{self, BODY_BYTES_MAX};
+use scp_api_core::call::Call;
+use scp_backend::internal;
+use scp_client::{
+    problem::Code,
+    v1::{self, BODY_BYTES_MAX},
+};
 use scp_model::{Command, Subject, resource::annotation::AnnotationChange};
-use scp_server::{Code, call::Call, errors::internal};
+use scp_server::routes::annotation::may_annotate;
 use scp_state::NameScope;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
@@ -180,7 +185,7 @@ impl Os {
 
     /// Changes only annotations. It checks the permission to change the subject.
     pub(super) async fn annotate(&mut self, subject: Subject, annotations: AnnotationChange) -> Result<()> {
-        self.may_annotate(subject)?;
+        may_annotate(self, subject)?;
         let mut call = self.step_with(Some(annotations))?;
         call.commit_labels(subject).await?;
         self.catch_up(call.state.index).await

@@ -12,9 +12,10 @@ use axum::{
     routing::get,
 };
 use data_encoding::HEXLOWER;
+use scp_api_core::{session, shared::Server};
 use scp_backend::Consistency;
 
-use super::{Server, problem::Code, session};
+use super::problem::Code;
 use crate::v1::Problem;
 
 /// The built console.

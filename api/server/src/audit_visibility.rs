@@ -8,10 +8,9 @@
 //! | servers, join tokens, flavors, external networks | operators, auditors, administrators |
 //! | anything else in the city | auditors, administrators |
 
+use scp_api_core::authorize::{Action, Identity, Scope, authorize};
 use scp_backend::audit::AuditEntry;
 use scp_model::{Actor, Kind, ResourceKey, Subject, UserId};
-
-use super::authorize::{Action, Identity, Scope, authorize};
 
 pub(crate) fn is_visible(identity: &Identity, entry: &AuditEntry) -> bool {
     let may = |action, scope| authorize(identity, action, scope).is_ok();

@@ -7,12 +7,12 @@ use axum::{
     extract::{DefaultBodyLimit, FromRequest, FromRequestParts, Query, Request},
     http::{StatusCode, header, request::Parts},
 };
+use scp_api_core::idempotency::BodySum;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::{
     faults::{self, ParseError, Parser},
-    idempotency::BodySum,
     problem::Code,
 };
 use crate::v1::{BODY_BYTES_MAX, Problem};

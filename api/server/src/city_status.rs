@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::{
+    probes::{Prober, plan},
+    view::Names,
+};
 use scp_backend::{Agreement, Cluster, ClusterError, Consistency, Contact, Snapshot, probe::Recency};
 use scp_model::{NodeId, ProjectId, backup::schedule::BackupSchedule, health::impact::Departure};
 use scp_state::State;
 
-use super::{
-    probes::{Prober, plan},
-    view::{self, Names, Quorum, Seen},
-};
+use super::view::{self, Quorum, Seen};
 use crate::{health::VOTERS_MIN, v1};
 
 /// Maximum age of a node's confirmation that its state is current. A healthy node confirms every second, so

@@ -8,11 +8,11 @@ use axum::{
     http::StatusCode,
     routing::get,
 };
+use scp_api_core::{cities::FromCity, shared::Server};
 use scp_backend::countersign::{PATH, point, statement};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 
-use super::{FromCity, Server};
 use crate::v1;
 
 /// The hash of our audit log that the querying city has stored.

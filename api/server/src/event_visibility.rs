@@ -1,9 +1,8 @@
 //! Access control for events, shared by lists and watches.
 
+use scp_api_core::authorize::{Action, Identity, Scope, authorize};
 use scp_model::{Event, Kind, ResourceKey, Subject};
 use scp_state::State;
-
-use super::authorize::{Action, Identity, Scope, authorize};
 
 macro_rules! subject_kinds {
     ($($kind:ident = $word:literal, $subject:pat,)*) => {

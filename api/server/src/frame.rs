@@ -3,29 +3,36 @@
 use std::panic::AssertUnwindSafe;
 
 use axum::{
-    body::{Body, to_bytes},
     extract::{MatchedPath, Request, State},
-    http::{HeaderMap, HeaderValue, Method, StatusCode, header},
+    http::{HeaderMap, Method},
     middleware::Next,
     response::{IntoResponse, Response},
 };
 use futures::FutureExt;
+use scp_api_core::{
+    attempts,
+    response::finish,
+    revocation::PermitSlot,
+    session,
+    shared::{Door, Server},
+    slots::{CallerSlot, overloaded},
+    upload,
+};
+use scp_backend::internal;
 use tokio::{sync::OwnedSemaphorePermit, time::Instant, time::timeout};
 use tracing::Instrument;
 use uuid::Uuid;
 
-use super::{Door, Server, attempts, errors::internal, problem::Code, revocation::PermitSlot};
+use super::problem::Code;
 use crate::{
     texts,
-    v1::{PROBLEM_JSON, Problem, REQUEST_ID},
+    v1::{Problem, REQUEST_ID},
 };
 
 /// Maximum total size of the headers and the request target. It is many times what a token and a cookie need.
 const HEADER_BYTES_MAX: usize = 32 << 10;
 const URI_BYTES_MAX: usize = 8 << 10;
 const REQUEST_ID_BYTES_MAX: usize = 64;
-/// Maximum length of an error text that is passed on when the error did not come from our routes.
-const FOREIGN_BYTES_MAX: usize = 4 << 10;
 /// The log target of the request log, for filters in `SCPD_LOG`.
 const LOG_TARGET: &str = "scp_api::server::frame";
 /// The route label of requests that match no route.
@@ -37,7 +44,7 @@ pub struct RequestId(pub String);
 
 pub async fn frame(State(server): State<Server>, mut request: Request, next: Next) -> Response {
     let started = Instant::now();
-    super::session::take_browser_key(&mut request);
+    session::take_browser_key(&mut request);
 
     let id = request_id(request.headers());
     request.extensions_mut().insert(RequestId(id.clone()));
@@ -93,7 +100,7 @@ async fn bounded(
     };
     let _caller = request.extensions_mut().get_or_insert_default::<CallerSlot>().clone();
 
-    let is_upload = super::upload::is_upload(method, route)
+    let is_upload = upload::is_upload(method, route)
         || *method == Method::PATCH && route == "/v1/uploads/{id}"
         || *method == Method::POST
             && matches!(
@@ -141,10 +148,6 @@ fn header_bounds(request: &Request) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Holds the request's slot in its caller's share, once the caller is known.
-#[derive(Clone, Default)]
-pub(crate) struct CallerSlot(pub(crate) std::sync::Arc<std::sync::OnceLock<crate::slots::Slot>>);
-
 /// Takes one of the permits that limit concurrent requests. The liveness check needs none.
 fn place(server: &Server, route: &str) -> Result<Option<OwnedSemaphorePermit>, Problem> {
     if route == "/healthz" {
@@ -152,55 +155,4 @@ fn place(server: &Server, route: &str) -> Result<Option<OwnedSemaphorePermit>, P
     }
     let place = server.shared.requests.clone().try_acquire_owned();
     place.map(Some).map_err(|_| overloaded())
-}
-
-pub(crate) fn overloaded() -> Problem {
-    Problem::new(Code::Overloaded, "too many requests are in progress on this node")
-        .remedy("Try again in a second, or ask another node.")
-}
-
-/// Gives every error its body, and every response the request's id.
-pub(crate) async fn finish(mut response: Response, id: &str) -> Response {
-    let problem = match response.extensions_mut().remove::<Problem>() {
-        Some(problem) => Some(problem),
-        // Return a resumed upload's response unchanged: it has already passed through this function as the
-        // response to the upload's first request.
-        None if response.extensions().get::<super::upload::Resumable>().is_some() => return response,
-        None if response.status().as_u16() >= 400 => Some(foreign(&mut response).await),
-        None => None,
-    };
-
-    if let Some(mut problem) = problem {
-        problem.request_id = id.to_owned();
-        let body = serde_json::to_vec(&problem).expect("a problem is plain data");
-        let headers = response.headers_mut();
-        headers.remove(header::CONTENT_LENGTH);
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
-        *response.body_mut() = Body::from(body);
-    }
-
-    let id = HeaderValue::from_str(id).expect("a request id has harmless characters only");
-    response.headers_mut().insert(REQUEST_ID, id);
-    response
-}
-
-/// Converts an error response that did not come from our handlers, such as one of axum's, into a problem.
-pub async fn foreign(response: &mut Response) -> Problem {
-    let status = response.status();
-    let body = std::mem::take(response.body_mut());
-    let text = to_bytes(body, FOREIGN_BYTES_MAX).await.unwrap_or_default();
-    let text = String::from_utf8_lossy(&text).trim().to_owned();
-    let code = match status {
-        StatusCode::NOT_FOUND => Code::RouteUnknown,
-        StatusCode::METHOD_NOT_ALLOWED => Code::MethodNotAllowed,
-        StatusCode::PAYLOAD_TOO_LARGE => Code::TooLarge,
-        StatusCode::UNSUPPORTED_MEDIA_TYPE => Code::MediaType,
-        _ if status.is_server_error() => return Problem { status: status.as_u16(), ..internal(&text) },
-        _ => Code::MalformedRequest,
-    };
-
-    Problem {
-        status: status.as_u16(),
-        ..Problem::new(code, if text.is_empty() { code.title() } else { text.into() })
-    }
 }

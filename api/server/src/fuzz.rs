@@ -1,13 +1,12 @@
 //! Entry points for `tools/fuzz`. Each returns whether it has accepted its input.
 
 use data_encoding::BASE64;
-
-use crate::{
+use scp_api_core::{
     credential::Credential,
-    routes::resource::certificate::formats,
     token::{self, Purpose},
-    v1::CertificateFiles,
 };
+
+use crate::{routes::resource::certificate::formats, v1::CertificateFiles};
 
 /// Parses a client's access token, before its signature is verified.
 pub fn access_token(text: &str) -> bool {

@@ -148,5 +148,5 @@ fn limits(schemas: &mut Value) {
 const NAME_PATTERN: &str = "^[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?$";
 
 pub(crate) async fn serve(document: Arc<str>) -> Response {
-    super::json_text(document.to_string())
+    scp_api_core::response::json_text(document.to_string())
 }

@@ -4,6 +4,11 @@ use std::{fmt::Display, ops::Bound, str::FromStr, sync::Arc};
 
 use data_encoding::BASE64URL_NOPAD;
 use imbl::OrdMap;
+use scp_api_core::{
+    call::Call,
+    invalid::{Invalid, Unusable},
+    resolve::Scoped,
+};
 use scp_model::{
     Name, ProjectId, Subject,
     resource::label::{Labels, Selector},
@@ -11,11 +16,6 @@ use scp_model::{
 use scp_state::{NameScope, State};
 use serde::de::DeserializeOwned;
 
-use super::{
-    call::Call,
-    invalid::{Invalid, Unusable},
-    resolve::Scoped,
-};
 use crate::v1::{LIMIT_DEFAULT, LIMIT_MAX, List, ListQuery, Problem};
 
 /// A parsed list query.

@@ -6,14 +6,18 @@ use std::{
 };
 
 use axum::{Router, extract::DefaultBodyLimit, middleware, routing::get};
+use scp_api_core::{
+    cities, coded, session,
+    shared::{Door, Options, Server, Shared},
+    translation::Translation,
+    upload,
+};
 use scp_backend::Cluster;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Bundle, Code, Door, Options, Server, Shared, Translation, assets, cities, countersign, frame, openapi,
-    operations, problem, routes, session,
+    Bundle, Code, assets, countersign, frame, openapi, problem, routes,
     staff::StaffLogins,
-    upload,
     v1::{BODY_BYTES_MAX, Problem},
 };
 
@@ -69,7 +73,7 @@ impl<T: Translation + Default> Api<T> {
 
     /// Runs the operations that the state assigns to this node, until `stop` is cancelled.
     pub fn run_operations(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<T> {
-        operations::run_assigned(Server { shared: self.shared.clone(), door: Door::Local }, stop)
+        scp_operations::run_assigned(Server { shared: self.shared.clone(), door: Door::Local }, stop)
     }
 
     /// Returns the handler for the application router's login requests for staff-only sites.
@@ -121,5 +125,50 @@ fn assemble(server: Server, console: Option<Bundle>) -> Router {
         .merge(translated.unwrap_or_default())
         .layer(middleware::from_fn_with_state(server.clone(), frame::frame))
         .layer(middleware::from_fn_with_state(server.clone(), upload::resumable))
-        .layer(middleware::from_fn_with_state(server, crate::coded::add_codes))
+        .layer(middleware::from_fn_with_state(server, coded::add_codes))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use scp_api_core::cities::question_of;
+
+    use crate::routes;
+
+    /// A new route must stay closed to other cities until it is added to this list on purpose.
+    #[test]
+    fn other_cities_reach_these_routes_and_no_other() {
+        let (_, document) = routes::all().split_for_parts();
+        let reads = document.paths.paths.iter().filter(|(_, item)| item.get.is_some());
+        let open = reads.filter_map(|(path, _)| Some(format!("{} {path}", question_of(path)?.word())));
+        let open: BTreeSet<String> = open.collect();
+
+        let expected = [
+            "apps /v1/catalog",
+            "apps /v1/catalog/{name}/package",
+            "apps /v1/catalog/{name}/signed",
+            "images /v1/images",
+            "images /v1/images/{image}",
+            "images /v1/images/{image}/pieces/{digest}",
+            "nodes /v1/nodes",
+            "nodes /v1/nodes/{node}",
+            "projects /v1/databases",
+            "projects /v1/databases/{name}",
+            "projects /v1/departments",
+            "projects /v1/departments/{department}",
+            "projects /v1/networks",
+            "projects /v1/networks/{name}",
+            "projects /v1/projects",
+            "projects /v1/projects/{project}",
+            "projects /v1/vms",
+            "projects /v1/vms/{vm}",
+            "projects /v1/volumes",
+            "projects /v1/volumes/{name}",
+            "status /v1/flavors",
+            "status /v1/flavors/{flavor}",
+            "status /v1/status",
+        ];
+        assert_eq!(open.iter().map(String::as_str).collect::<Vec<_>>(), expected);
+    }
 }

@@ -11,7 +11,7 @@ use crate::city::{FakeCity, PASSWORD};
 async fn a_password_gives_a_token_and_the_token_says_who_one_is() {
     let city = FakeCity::new().await;
     let token = city.login("member", PASSWORD).await.ok();
-    assert_eq!(token["token"].as_str().expect("text").len(), scp_server::TOKEN_CHARACTERS);
+    assert_eq!(token["token"].as_str().expect("text").len(), scp_api_core::token::TOKEN_CHARACTERS);
 
     let me = city.get("member", "/v1/whoami").await.ok();
     assert_eq!(me["name"], "member");

@@ -5,6 +5,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use axum::{Router, http::Method};
 use ed25519_dalek::SigningKey;
 use scp_api::Api;
+use scp_api_core::{
+    password::{self, PasswordCost},
+    shared::Options,
+};
 use scp_backend::Consensus;
 use scp_model::{
     Actor, CityId, Command, Country, DepartmentId, Digest, FlavorId, JoinTokenId, Name, NodeId, ProjectId,
@@ -15,7 +19,6 @@ use scp_model::{
     node::{Compute, NodeProfile},
     tenancy::{CityRole, ProjectRole, Quota},
 };
-use scp_server::{Options, PasswordCost, password};
 use scp_state::node_id_of;
 use serde_json::Value;
 use uuid::Uuid;

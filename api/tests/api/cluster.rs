@@ -16,6 +16,7 @@ use axum::{
     http,
 };
 use ed25519_dalek::{Signer, SigningKey};
+use scp_api_core::cities::FromCity;
 use scp_backend::{
     Agreement, CityQuestion, ClusterError, Consensus, Consistency, Contact, Credentials, Federation,
     JoinHint, LiveNode, Nodes, Placement, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
@@ -38,7 +39,6 @@ use scp_model::{
     },
     unit::explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
 };
-use scp_server::FromCity;
 use scp_state::{State, node_id_of};
 use tokio::sync::{Barrier, mpsc, oneshot, watch};
 use tower::ServiceExt;

@@ -145,8 +145,11 @@ async fn a_watch_ends_with_its_token_and_changes_with_its_roles() {
 
 #[tokio::test]
 async fn watches_have_a_bound() {
-    let options =
-        scp_server::Options { password_cost: crate::city::CHEAP, watches_max: 1, ..Default::default() };
+    let options = scp_api_core::shared::Options {
+        password_cost: crate::city::CHEAP,
+        watches_max: 1,
+        ..Default::default()
+    };
     let city = FakeCity::with(options).await;
     let first = watch(&city, "reader", "", None).await;
     city.get("reader", "/v1/events/watch").await.problem("overloaded");

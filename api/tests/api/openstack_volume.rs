@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use axum::http::Method;
 use scp_api::Api;
+use scp_api_core::shared::Options;
 use scp_backend::Consensus;
 use scp_model::{Level, ResourceId, volume::Contents};
-use scp_server::Options;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use uuid::Uuid;

@@ -4,12 +4,12 @@ use std::io::{Cursor, Write};
 
 use axum::http::Method;
 use scp_api::Api;
+use scp_api_core::shared::Options;
 use scp_model::{
     Epoch, NodeId, Report, Timestamp,
     app::{Runtime, settings::AppSupport},
     database::{Engine, Member, MemberHealth, MemberPhase},
 };
-use scp_server::Options;
 use scp_state::State;
 use serde_json::{Value, json};
 use uuid::Uuid;

@@ -131,7 +131,7 @@ async fn an_upgraded_city_recommends_join_approval_until_an_administrator_decide
     assert_eq!(new.get("operator", "/v1/join-approval").await.ok()["required"], true);
     assert!(!is_recommended(&new).await);
 
-    let options = scp_server::Options { password_cost: crate::city::CHEAP, ..Default::default() };
+    let options = scp_api_core::shared::Options { password_cost: crate::city::CHEAP, ..Default::default() };
     let upgraded = FakeCity::at_first_level(options).await;
     for level in [scp_model::Level::RESOURCES, scp_model::Level::KNOWN] {
         upgraded.cluster.state.lock().expect("no panic").rise_to(level);

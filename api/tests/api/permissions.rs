@@ -4,9 +4,9 @@ use axum::{
     body::{Body, to_bytes},
     http::{Method, Request, StatusCode},
 };
+use scp_api_core::cities::FromCity;
 use scp_client::v1;
 use scp_model::{Actor, Command, Report, database::Engine, fact::ReportBatch, treaty::Question};
-use scp_server::FromCity;
 use sha2::{Digest, Sha256};
 use tower::ServiceExt;
 

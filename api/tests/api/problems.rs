@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::http::Method;
-use scp_server::Options;
+use scp_api_core::shared::Options;
 use serde_json::json;
 
 use crate::city::{CHEAP, FakeCity, Fault};

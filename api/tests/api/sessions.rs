@@ -5,9 +5,9 @@ use std::time::Duration;
 use axum::http::{Method, StatusCode};
 use futures::{FutureExt, StreamExt};
 use scp_api::Api;
+use scp_api_core::shared::Options;
 use scp_backend::Consensus;
 use scp_model::{Command, SessionId, UserId, command::EndSession};
-use scp_server::Options;
 use serde_json::json;
 use tokio::{
     io::{AsyncRead, AsyncWrite},

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use axum::http::Method;
+use scp_api_core::shared::Options;
 use scp_backend::{Consensus, Contact, ServiceHealth, Standing};
 use scp_model::{
     Command, NodeId, PROTOCOL, Timestamp,
@@ -10,7 +11,6 @@ use scp_model::{
     node::{Compute, Evidence, NodeProfile},
     op::{Failing, OpSubject},
 };
-use scp_server::Options;
 use serde_json::json;
 
 use crate::city::{CHEAP, FakeCity, profile};

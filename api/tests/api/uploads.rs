@@ -6,11 +6,11 @@ use std::sync::{
 };
 
 use axum::http::Method;
+use scp_api_core::shared::Options;
 use scp_client::{
     client::{Client, FilePart},
     v1::{self, ImageUpload},
 };
-use scp_server::Options;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, copy},
     net::{TcpListener, TcpStream},

@@ -7,6 +7,7 @@ use rcgen::{
     KeyUsagePurpose,
 };
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use scp_api_core::shared::Options;
 use scp_backend::Consensus;
 use scp_client::{
     client::{Client, ClientError, Upload, Watched, collect},
@@ -16,7 +17,7 @@ use scp_client::{
         VmCreate,
     },
 };
-use scp_server::{Options, listen};
+use scp_server::listen;
 use tokio::{
     net::{TcpListener, UnixListener},
     sync::oneshot,

@@ -9,6 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ed25519_dalek::SigningKey;
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use scp_api::Api;
+use scp_api_core::{
+    password::{self, PasswordCost},
+    shared::Options,
+};
 use scp_backend::Consensus;
 use scp_model::{
     Actor, Answer, CityId, Command, DepartmentId, Digest, FlavorId, JoinTokenId, Name, NodeId, ProjectId,
@@ -20,7 +24,7 @@ use scp_model::{
     unit::sandbox::Power,
     vm::{Vm, VmPhase},
 };
-use scp_server::{Options, PasswordCost, listen, password};
+use scp_server::listen;
 use scp_state::{State, node_id_of};
 use tokio::sync::watch;
 

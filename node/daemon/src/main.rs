@@ -7,6 +7,7 @@ use std::{fs::File, path::Path, process::ExitCode, sync::Arc};
 use anyhow::{Context, Result, bail};
 use clap::{CommandFactory, Parser};
 use rustix::fs::{FlockOperation, flock};
+use scp_api_core::reader;
 use scp_host::priority;
 use scp_node::{
     identity::second_server::SecondServer,
@@ -18,7 +19,7 @@ use scp_node::{
     },
 };
 use scp_raft::TooNew;
-use scp_server::{Bundle, reader};
+use scp_server::Bundle;
 use scp_workflow::{backup_files, job::sandboxed};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;

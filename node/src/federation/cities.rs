@@ -29,6 +29,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use scp_api_core::cities::FromCity;
 use scp_backend::{CityQuestion, ClusterError, CutLink, NO_TREATY_HERE};
 use scp_client::v1;
 use scp_mesh::{CityLink, Duplex, Mesh, city::Vouching};
@@ -36,7 +37,6 @@ use scp_model::{
     Actor, Command, Kind, ResourceId, ResourceKey, Text, command::ChangeResource, resource::Spec,
     treaty::Treaty,
 };
-use scp_server::FromCity;
 use scp_state::State;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;

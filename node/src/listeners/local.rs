@@ -21,6 +21,7 @@ use axum::{
     routing::{get, post},
 };
 use data_encoding::BASE32_NOPAD;
+use scp_api_core::password::{self, PasswordCost};
 use scp_client::{
     input::address,
     local::{
@@ -34,12 +35,9 @@ use scp_model::{
     Actor, Command, Country, JoinTokenId, Name, ProjectId, Rejection, command::CreateJoinToken,
     health::impact::Departure,
 };
-use scp_server::{
-    PasswordCost, password,
-    view::{
-        device as device_view,
-        drain::{RemovalAdvice, advise_leaving},
-    },
+use scp_server::view::{
+    device as device_view,
+    drain::{RemovalAdvice, advise_leaving},
 };
 use tower::ServiceExt;
 use uuid::Uuid;

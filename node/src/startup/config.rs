@@ -135,7 +135,7 @@ pub struct Config {
     pub socket: PathBuf,
     /// Starts the subprocess that reads tenants' files. That subprocess runs the `scpd` executable, so only
     /// `scpd` itself sets this.
-    pub reader: Option<scp_server::reader::Program>,
+    pub reader: Option<scp_api_core::reader::Program>,
     /// The web console, which only `scpd` itself embeds.
     pub console: Option<scp_server::Bundle>,
     /// The configured node name, zone and country. Any that is not configured keeps the value that the city has for this node.

@@ -9,11 +9,12 @@ use std::{collections::BTreeMap, net::SocketAddr, path::Path, sync::Arc};
 use anyhow::{Context, Result, bail};
 use axum::Router;
 use scp_api::Api;
+use scp_api_core::shared::Options;
 use scp_backend::{Cluster, JoinHint};
 use scp_mesh::{Clock, Identity, IdentityDirectory, Mesh, MeshConfig, Transport, certificate};
 use scp_model::NodeId;
 use scp_raft::{FileDisk, StartError};
-use scp_server::{Options, seen_here};
+use scp_server::seen_here;
 use tokio::{sync::watch, time::Instant};
 
 use crate::{

@@ -3,6 +3,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, sync::Arc};
 
+use scp_api_core::password;
 use scp_mesh::{Clock, IdentityDirectory, SystemClock};
 use scp_model::node::Compute;
 use scp_node::startup::{
@@ -10,12 +11,13 @@ use scp_node::startup::{
     daemon::{Daemon, NewCity},
     server::Server,
 };
-use scp_server::password;
 use tokio::sync::watch;
 
-use crate::daemons::Daemons;
-use crate::site::{CHEAP, PASSWORD, Site, eventually, name};
-use crate::support::{in_server, run};
+use crate::{
+    daemons::Daemons,
+    site::{CHEAP, PASSWORD, Site, eventually, name},
+    support::{in_server, run},
+};
 
 fn city() -> NewCity {
     NewCity {

@@ -7,6 +7,7 @@ use std::{
 
 use axum::Router;
 use scp_api::Api;
+use scp_api_core::{password::PasswordCost, shared::Options};
 use scp_backend::{Cluster, JoinHint};
 use scp_mesh::{IdentityDirectory, Mesh, NodeKey};
 use scp_model::{
@@ -27,7 +28,6 @@ use scp_node::{
     workloads::chunks::Engines,
 };
 use scp_raft::sim::MemDisk;
-use scp_server::{Options, PasswordCost};
 use scp_vm::hypervisor;
 
 use super::{Ends, Process, Sizes};

@@ -1,6 +1,11 @@
 //! `POST /servers/{id}/action`.
 
 use axum::http::StatusCode;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    invalid::Invalid,
+};
+use scp_backend::internal;
 use scp_client::{
     problem::shown,
     v1::{self, CONSOLE_LOG_BYTES_MAX, VmActionKind},
@@ -10,7 +15,8 @@ use scp_model::{
     resource::annotation::AnnotationChange,
     vm::{GuestSetup, PASSWORD_ATTRIBUTE, Vm, control::VmAction},
 };
-use scp_server::{Action, Scope, errors::internal, invalid::Invalid, routes::vm_control};
+use scp_operations::admission::vm::password_hash;
+use scp_server::routes::vm_control;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -187,7 +193,7 @@ async fn rebuild(os: &mut Os, vm: &Vm, mut arguments: Value) -> Reply {
     let mut problems = Invalid::default();
     let password = body.admin_password.filter(|password| !password.is_empty());
     let setup = GuestSetup {
-        root_password_hash: vm_control::password_hash(vm.id, password.as_deref(), &mut problems),
+        root_password_hash: password_hash(vm.id, password.as_deref(), &mut problems),
         keeps_partitions: described.keeps_partitions().unwrap_or(vm.spec.setup.keeps_partitions),
     };
 

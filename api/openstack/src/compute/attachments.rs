@@ -1,8 +1,8 @@
 //! Volume attachments. An attachment has its volume's id.
 
 use axum::http::StatusCode;
+use scp_api_core::authorize::{Action, Scope};
 use scp_model::{ResourceId, Subject, VmId, resource::Resource, vm::Vm, volume::Volume};
-use scp_server::{Action, Scope};
 use scp_state::State;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -8,14 +8,18 @@ use axum::{
     Extension,
     http::{HeaderValue, header},
 };
-use scp_client::v1::{VmCreate, VmPort};
+use scp_api_core::authorize::{Action, Scope};
+use scp_client::{
+    problem::Code,
+    v1::{VmCreate, VmPort},
+};
 use scp_model::{
     ResourceId, Subject, VmId,
     network::spec::{Network, Port},
     resource::annotation::AnnotationChange,
     vm::control::{GroupPolicy, ServerGroup},
 };
-use scp_server::{Action, Code, Scope, frame::RequestId};
+use scp_server::frame::RequestId;
 use scp_state::NameScope;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

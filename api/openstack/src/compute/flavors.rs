@@ -1,8 +1,8 @@
 //! Flavors. All are public, and none has swap, a second disk or extra specs.
 
 use axum::http::StatusCode;
+use scp_api_core::authorize::{Action, Scope};
 use scp_model::{FlavorId, Subject, resource::annotation::AnnotationChange, vm::flavor::Flavor};
-use scp_server::{Action, Scope};
 use scp_state::{NameScope, State};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -3,16 +3,14 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use axum::http::StatusCode;
+use scp_api_core::authorize::{Action, Scope};
 use scp_model::{
     Kind, ProjectId, ResourceId, VmId,
     network::spec::{Network, NewPort, NewPortId, Port},
     resource::Resource,
     vm::{Vm, control::VmAction},
 };
-use scp_server::{
-    Action, Scope,
-    routes::{resource::mac_text, vm_control},
-};
+use scp_server::routes::{resource::mac_text, vm_control};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use uuid::Uuid;

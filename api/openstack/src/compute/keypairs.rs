@@ -3,9 +3,10 @@
 use axum::http::StatusCode;
 use data_encoding::BASE64;
 use md5::{Digest as _, Md5};
+use scp_api_core::authorize::{Action, Scope};
 use scp_client::input::ssh_key;
 use scp_model::{Subject, resource::annotation::AnnotationChange, tenancy::Keypair};
-use scp_server::{Action, Scope, ssh_keys::public_key};
+use scp_server::ssh_keys::public_key;
 use scp_state::NameScope;
 use serde::Deserialize;
 use serde_json::{Value, json};

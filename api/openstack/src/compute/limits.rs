@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use scp_api_core::authorize::{Action, Scope};
 use scp_client::v1::QUOTA_MAX;
 use scp_model::{Kind, ProjectId, resource::annotation::ITEMS_MAX, tenancy::Quota};
-use scp_server::{Action, Scope};
 use serde_json::{Map, Value, json};
 
 use crate::{Envelope, Fault, Id, Os, Query, Reply, Result, V1, hex, input, ok};

@@ -1,7 +1,7 @@
 //! The action `os-getVNCConsole`. Nova's URL carries a token; the URL returned here is a page of the web console, which needs a login.
 
+use scp_api_core::authorize::{Action, Scope};
 use scp_model::vm::Vm;
-use scp_server::{Action, Scope};
 use serde::Deserialize;
 use serde_json::json;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::http::StatusCode;
+use scp_client::problem::Code;
 use scp_model::{
     ProjectId, ResourceId, Subject,
     network::spec::{Port, SecurityGroup},
@@ -154,11 +155,7 @@ impl GroupBody {
 
 /// Nova reports Neutron's conflicts as bad requests.
 fn as_nova(fault: Fault) -> Fault {
-    if fault.has_status(409) && !fault.is(scp_server::Code::QuotaExceeded) {
-        fault.with_status(400)
-    } else {
-        fault
-    }
+    if fault.has_status(409) && !fault.is(Code::QuotaExceeded) { fault.with_status(400) } else { fault }
 }
 
 pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {

@@ -4,12 +4,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use axum::http::StatusCode;
 use regex::{Regex, RegexBuilder};
+use scp_api_core::authorize::{Action, Scope};
 use scp_model::{
     ProjectId, Subject, Timestamp, VmId,
     resource::annotation::AnnotationChange,
     vm::{GuestSetup, PASSWORD_ATTRIBUTE, Vm, control::VmAction},
 };
-use scp_server::{Action, Scope, routes::vm_control};
+use scp_server::routes::vm_control;
 use scp_state::NameScope;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

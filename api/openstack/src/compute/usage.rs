@@ -1,7 +1,7 @@
 //! Usage reports, which Horizon's overview shows. The state has no history, so they count the existing servers at their present size.
 
+use scp_api_core::authorize::{Action, Scope};
 use scp_model::{ProjectId, Subject, Timestamp, vm::Vm};
-use scp_server::{Action, Scope};
 use serde_json::{Value, json};
 
 use super::{MIB_PER_GIB, status::Status};

@@ -1,6 +1,7 @@
 //! Flavors, which are Nova's, and datastores, which are the engines installed on the servers.
 
 use axum::{Router, routing::get};
+use scp_api_core::call::derived;
 use scp_model::{
     Subject, Timestamp,
     database::{Database, Engine},
@@ -8,7 +9,6 @@ use scp_model::{
     unit::root::Software,
     vm::flavor::Flavor,
 };
-use scp_server::derived;
 use serde_json::{Value, json};
 use uuid::Uuid;
 

@@ -1,6 +1,7 @@
 //! The databases and users inside an instance. Every user has access to every database.
 
 use axum::{Router, http::StatusCode, routing::get};
+use scp_api_core::invalid::{Invalid, valid};
 use scp_client::{problem::shown, v1};
 use scp_model::{
     Command, Name,
@@ -8,10 +9,8 @@ use scp_model::{
     database::Database,
     resource::{Of, Spec, annotation::AnnotationChange},
 };
-use scp_server::{
-    invalid::{Invalid, valid},
-    routes::resource::{Look, Served},
-};
+use scp_operations::admission::resource::Look;
+use scp_server::routes::resource::Served;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -1,5 +1,9 @@
 //! Creates an instance with its databases and users in one command, blank or from a backup.
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    invalid::Invalid,
+};
 use scp_client::v1;
 use scp_model::{
     Command, Kind, Name, ResourceId,
@@ -8,11 +12,8 @@ use scp_model::{
     network::spec::Network,
     resource::{Spec, annotation::AnnotationChange},
 };
-use scp_server::{
-    Action, Scope,
-    invalid::Invalid,
-    routes::resource::{Look, Made},
-};
+use scp_operations::admission::resource::Look;
+use scp_server::routes::resource::Made;
 use scp_state::NameScope;
 use serde::Deserialize;
 use serde_json::{Value, json};

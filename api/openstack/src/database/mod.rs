@@ -10,6 +10,7 @@ use axum::{
     http::StatusCode,
     routing::{get, post},
 };
+use scp_api_core::authorize::{Action, Scope};
 use scp_client::{problem::shown, v1};
 use scp_model::{
     Subject,
@@ -19,7 +20,6 @@ use scp_model::{
     },
     resource::{Resource, annotation::AnnotationChange},
 };
-use scp_server::{Action, Scope};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -6,19 +6,23 @@ use axum::{
     extract::{FromRequest, FromRequestParts, Request, State as Shared},
     http::StatusCode,
 };
-use scp_client::v1::{self, Problem};
+use scp_api_core::{
+    authorize::{Action, Scope, authorize},
+    call::{Check, Proof, identify},
+    credential::{Credential, record_use},
+    shared::Server,
+    token::{self, Claims},
+    token_scope::{Scoped, TokenScope},
+};
+use scp_client::{
+    problem::Code,
+    v1::{self, Problem},
+};
 use scp_model::{
     ProjectId, Subject, Timestamp, UserId,
     tenancy::{User, directory::DEFAULT_DOMAIN},
 };
-use scp_server::{
-    Action, Scope, Server, authorize,
-    call::{Check, Proof, identify},
-    credential::{Credential, record_use},
-    routes::access::{check_login, client_address, freshest},
-    token::{self, Claims},
-    token_scope::{Scoped, TokenScope},
-};
+use scp_server::routes::access::{check_login, client_address, freshest};
 use scp_state::State;
 use serde::Deserialize;
 
@@ -178,7 +182,7 @@ async fn with_password<'a>(
     };
 
     let login = check_login(server, state, user, login, address).await.map_err(|problem| match Fault::from(problem) {
-        fault if fault.is(scp_server::Code::TotpRequired) => Fault::unauthorized(
+        fault if fault.is(Code::TotpRequired) => Fault::unauthorized(
             "This user has a second factor. Add the totp method, or use an application credential: scpctl openstack config",
         ),
         fault => fault,

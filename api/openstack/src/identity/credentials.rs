@@ -1,9 +1,9 @@
 //! Application credentials are the platform's API tokens. A credential's secret is the token, so it also works with `/v1`.
 
 use axum::http::StatusCode;
+use scp_api_core::authorize::{Action, Identity, Scope, WithToken};
 use scp_client::v1;
 use scp_model::{ApiTokenId, Subject, resource::annotation::AnnotationChange, tenancy::ApiToken};
-use scp_server::{Action, Identity, Scope, WithToken};
 use scp_state::NameScope;
 use serde::Deserialize;
 use serde_json::{Value, json};

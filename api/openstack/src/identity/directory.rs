@@ -5,12 +5,13 @@ use axum::{
     http::StatusCode,
     routing::{MethodRouter, get},
 };
+use scp_api_core::authorize::{Action, Scope};
+use scp_client::problem::Code;
 use scp_model::{
     Command,
     command::ChangeDirectory,
     tenancy::directory::{DEFAULT_DOMAIN, Entry, EntryKey, EntryKind, HOME_REGION, Region},
 };
-use scp_server::{Action, Code, Scope};
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 

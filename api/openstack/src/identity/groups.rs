@@ -6,11 +6,11 @@ use axum::{
     extract::Path,
     http::{Method, StatusCode},
 };
+use scp_api_core::authorize::{Action, Scope};
 use scp_model::{
     ProjectId, Subject,
     tenancy::directory::{Assignment, Entry, EntryKey, EntryKind, GroupMember, Holder},
 };
-use scp_server::{Action, Scope};
 use scp_state::State;
 use serde_json::{Value, json};
 

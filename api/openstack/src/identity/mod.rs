@@ -1,6 +1,6 @@
 //! Keystone v3: tokens, the catalog, projects, users, roles, application credentials and the directory.
 //!
-//! A token is signed and has a [scope](scp_server::token_scope); it is not stored.
+//! A token is signed and has a [scope](scp_api_core::token_scope); it is not stored.
 
 mod auth;
 mod catalog;

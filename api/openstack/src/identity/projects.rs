@@ -1,12 +1,12 @@
 //! Projects. Their departments are not shown.
 
 use axum::http::StatusCode;
+use scp_api_core::authorize::{Action, Identity, Scope};
 use scp_model::{
     ProjectId, Subject,
     resource::annotation::AnnotationChange,
     tenancy::{Project, directory::DEFAULT_DOMAIN},
 };
-use scp_server::{Action, Identity, Scope};
 use scp_state::NameScope;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};

@@ -7,6 +7,7 @@ use axum::{
     extract::Path,
     http::{Method, StatusCode},
 };
+use scp_api_core::authorize::{Action, Identity, Scope, authorize};
 use scp_client::v1;
 use scp_model::{
     ProjectId, Subject,
@@ -15,7 +16,7 @@ use scp_model::{
         directory::{self, DEFAULT_DOMAIN, Holder},
     },
 };
-use scp_server::{Action, Identity, Scope, authorize, view};
+use scp_server::view;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

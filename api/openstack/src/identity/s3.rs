@@ -2,15 +2,16 @@
 
 use data_encoding::{BASE64, BASE64URL, HEXLOWER};
 use ring::hmac::{self, HMAC_SHA1_FOR_LEGACY_USE_ONLY, HMAC_SHA256, Key};
+use scp_api_core::{
+    authorize::{Action, Scope},
+    token::Claims,
+    token_scope::{Scoped, TokenScope},
+};
 use scp_model::{
     Timestamp,
     tenancy::directory::{Credential, Entry, EntryKind},
 };
-use scp_server::{
-    Action, Claims, Scope,
-    routes::api_token::OIDC_LIFETIME_S_MAX,
-    token_scope::{Scoped, TokenScope},
-};
+use scp_server::routes::api_token::OIDC_LIFETIME_S_MAX;
 use serde::Deserialize;
 use uuid::Uuid;
 

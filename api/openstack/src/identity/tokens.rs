@@ -2,15 +2,17 @@
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use data_encoding::BASE64URL_NOPAD;
-use scp_client::v1::Problem;
-use scp_model::{Actor, SessionId, Subject, command::EndSession, tenancy::directory::DEFAULT_DOMAIN};
-use scp_server::{
-    Action, Claims, Identity, Scope, Server, authorize,
+use scp_api_core::{
+    authorize::{Action, Identity, Scope, authorize},
     call::{Check, Proof, identify},
     credential::Credential,
-    session, token,
+    session,
+    shared::Server,
+    token::{self, Claims},
     token_scope::{Scoped, TokenScope},
 };
+use scp_client::v1::Problem;
+use scp_model::{Actor, SessionId, Subject, command::EndSession, tenancy::directory::DEFAULT_DOMAIN};
 use scp_state::{
     State,
     limits::{ENDED_SESSION_MARGIN_MS, ENDED_SESSIONS_MAX},

@@ -2,13 +2,16 @@
 
 use axum::http::StatusCode;
 use data_encoding::HEXLOWER;
-use scp_client::v1::{self, Problem};
+use scp_api_core::authorize::{Action, Scope};
+use scp_client::{
+    problem::Code,
+    v1::{self, Problem},
+};
 use scp_model::{
     Subject, UserId,
     resource::annotation::AnnotationChange,
     tenancy::{CityRole, User},
 };
-use scp_server::{Action, Code, Scope};
 use scp_state::NameScope;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};

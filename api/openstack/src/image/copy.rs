@@ -9,6 +9,12 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use futures::{StreamExt, future::join_all, stream};
+use scp_api_core::{
+    authorize::{Action, Scope},
+    run::Run,
+    slots::Slot,
+    upload::upload_place,
+};
 use scp_backend::{ByteStream, ClusterError};
 use scp_client::v1::Problem;
 use scp_model::{
@@ -17,13 +23,7 @@ use scp_model::{
     image::{Image, ImageFormat, Pending},
     volume::{Volume, snapshot::SnapshotOwner},
 };
-use scp_server::{
-    Action, Scope,
-    operations::Run,
-    routes::image::{copy_keeps_policy, volume_may_be_here},
-    slots::Slot,
-    upload::upload_place,
-};
+use scp_operations::admission::image::{copy_keeps_policy, volume_may_be_here};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 

@@ -17,7 +17,11 @@ use data_encoding::HEXLOWER;
 use futures::TryStreamExt;
 use md5::{Digest as _, Md5};
 use ring::digest;
-use scp_backend::{ByteStream, Consistency};
+use scp_api_core::{
+    authorize::{Action, Scope},
+    upload::{Format, NewFile, receive_within, store},
+};
+use scp_backend::{ByteStream, Consistency, internal};
 use scp_client::v1::Problem;
 use scp_model::{
     Command, ImageId, Name, NodeId, ProjectId, Subject, Timestamp,
@@ -25,12 +29,7 @@ use scp_model::{
     image::{Checksums, Firmware, IMAGE_BYTES_MAX, Image, ImageFormat, Pending, Visibility},
     resource::annotation::AnnotationChange,
 };
-use scp_server::{
-    Action, Scope,
-    errors::internal,
-    routes::image::{About, action_for, may_be_here},
-    upload::{Format, NewFile, receive_within, store},
-};
+use scp_operations::admission::image::{About, action_for, may_be_here};
 use scp_state::{NameScope, limits::MESSAGE_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 

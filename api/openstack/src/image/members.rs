@@ -1,12 +1,12 @@
 //! The projects with which an image is shared. The owner adds and removes them; each accepts or rejects the image.
 
 use axum::http::StatusCode;
+use scp_api_core::authorize::{Action, Scope};
 use scp_model::{
     Command, ImageId, ProjectId, Subject,
     command::{ChangeImage, ImageChange},
     image::{Image, Membership},
 };
-use scp_server::{Action, Scope};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -17,13 +17,15 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header},
     routing::{get, post, put},
 };
+use scp_api_core::authorize::{Action, Scope};
+use scp_client::problem::Code;
 use scp_model::{
     Command, ImageId, Subject,
     command::{ChangeImage, ImageChange, RetireImage},
     image::{Image, ImageFormat, Pending, Visibility},
     resource::annotation::AnnotationChange,
 };
-use scp_server::{Action, Code, Scope, routes::image::action_for};
+use scp_operations::admission::image::action_for;
 use serde_json::{Value, json};
 
 use self::fields::Edit;

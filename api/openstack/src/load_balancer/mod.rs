@@ -13,6 +13,7 @@ mod pool;
 use std::net::{IpAddr, Ipv4Addr};
 
 use axum::{Router, http::StatusCode, routing::get};
+use scp_api_core::authorize::{Action, Scope};
 use scp_model::{
     Command, Kind, ProjectId, ResourceId, Subject,
     command::CreateResource,
@@ -20,7 +21,7 @@ use scp_model::{
     resource::{Resource, Spec, annotation::AnnotationChange},
     site::{Front, LoadBalancer, PrivateFront},
 };
-use scp_server::{Action, Scope, view::router_addresses};
+use scp_server::view::router_addresses;
 use scp_state::{NameScope, State};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,5 +1,9 @@
 //! Code shared by listeners, pools, members and health monitors: ids, text fields, and load balancer updates.
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::derived,
+};
 use scp_client::problem::shown;
 use scp_model::{
     Command, ResourceId, Subject, VmId,
@@ -8,7 +12,7 @@ use scp_model::{
     site::{Front, LoadBalancer},
     vm::VmPhase,
 };
-use scp_server::{Action, Scope, derived, routes::resource::Made};
+use scp_server::routes::resource::Made;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 

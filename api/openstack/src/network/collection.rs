@@ -3,11 +3,11 @@
 use std::{collections::BTreeMap, future::Future};
 
 use axum::{Router, http::StatusCode, routing::get};
+use scp_api_core::authorize::{Action, Scope};
 use scp_model::{
     Kind, ProjectId, ResourceId, Subject,
     resource::{Resource, annotation::AnnotationChange},
 };
-use scp_server::{Action, Scope};
 use scp_state::NameScope;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};

@@ -2,12 +2,12 @@
 
 use std::net::Ipv4Addr;
 
+use scp_client::problem::Code;
 use scp_model::{
     Kind, ProjectId, ResourceId,
     network::spec::{FloatingIp, Port},
     resource::Resource,
 };
-use scp_server::Code;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

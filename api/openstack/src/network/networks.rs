@@ -1,5 +1,6 @@
 //! Networks. The city's external networks appear among them, with `router:external`.
 
+use scp_client::problem::Code;
 use scp_model::{
     Kind, ProjectId, ResourceId, ResourceKey, Subject,
     network::{
@@ -8,7 +9,6 @@ use scp_model::{
     },
     resource::Resource,
 };
-use scp_server::Code;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

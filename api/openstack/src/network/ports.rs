@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
+use scp_client::problem::Code;
 use scp_model::{
     Kind, ProjectId, ResourceId, ResourceKey, Subject,
     network::{
@@ -13,7 +14,7 @@ use scp_model::{
     resource::Resource,
     vm::VmPhase,
 };
-use scp_server::{Code, routes::resource::mac_text};
+use scp_server::routes::resource::mac_text;
 use scp_state::{State, apply::derived_id};
 use serde::Deserialize;
 use serde_json::{Value, json};

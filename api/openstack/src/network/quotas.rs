@@ -1,8 +1,8 @@
 //! Quotas: the project's limits for each kind of resource, under Neutron's names.
 
 use axum::{Router, http::StatusCode, routing::get};
+use scp_api_core::authorize::{Action, Scope};
 use scp_model::{Kind, ProjectId};
-use scp_server::{Action, Scope};
 use serde_json::{Map, Value, json};
 
 use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, empty, hex, ok};

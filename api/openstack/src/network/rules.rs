@@ -1,6 +1,6 @@
 //! The rules of security groups.
 
-use scp_client::v1;
+use scp_client::{problem::Code, v1};
 use scp_model::{
     Kind, ProjectId, ResourceId,
     network::{
@@ -9,10 +9,8 @@ use scp_model::{
     },
     resource::Resource,
 };
-use scp_server::{
-    Code,
-    routes::resource::{Look, loose_range, parse_rule, rule_view},
-};
+use scp_operations::admission::resource::Look;
+use scp_server::routes::resource::{loose_range, parse_rule, rule_view};
 use scp_state::resources::rules::{all_rules, rule_id};
 use serde::Deserialize;
 use serde_json::{Value, json};

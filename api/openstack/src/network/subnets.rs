@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use scp_client::problem::Code;
 use scp_model::{
     Kind, ProjectId, ResourceId,
     network::{
@@ -11,7 +12,6 @@ use scp_model::{
     },
     resource::Resource,
 };
-use scp_server::Code;
 use scp_state::apply::derived_id;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, slice};
 
+use scp_api_core::run::Run;
 use scp_client::problem::shown;
 use scp_model::{
     Command, ImageId, Kind, ResourceId, Subject,
@@ -13,7 +14,6 @@ use scp_model::{
     resource::annotation::AnnotationChange,
     volume::{Contents, Volume},
 };
-use scp_server::operations::Run;
 use scp_state::NameScope;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Value, json};

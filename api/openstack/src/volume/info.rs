@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use axum::{Router, routing::get};
+use scp_api_core::authorize::{Action, Scope};
 use scp_client::v1::QUOTA_MAX;
 use scp_model::{
     Kind, ProjectId,
     tenancy::Quota,
     volume::{REPLICAS, REPLICAS_MAX, SIZE_MIB_MAX},
 };
-use scp_server::{Action, Scope};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use uuid::Uuid;

@@ -14,13 +14,16 @@ use axum::{
     http::StatusCode,
     routing::{get, post},
 };
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::derived,
+};
 use scp_model::{
     ImageId, Kind, ProjectId, ResourceId, ResourceKey, Subject, VmId,
     resource::{Resource, annotation::AnnotationChange},
     vm::hardware::DiskBus,
     volume::Volume,
 };
-use scp_server::{Action, Scope, derived};
 use scp_state::State;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -10,23 +10,19 @@
 //! # Caveats
 //! - Without a quorum, or below level 5, each server counts in memory, and allows its share of the tries, but at least one.
 
-use std::{
-    collections::BTreeMap,
-    hash::{BuildHasher, RandomState},
-    time::Duration,
-};
+use std::{hash::BuildHasher, time::Duration};
 
+use scp_api_core::{attempts::NOBODY, login_limits::LOGINS_MAX, shared::Server, throttle::too_many};
 use scp_backend::{Consensus, Consistency};
 use scp_model::{
-    Actor, Command, Level, Proposal, Rejection, RequestId, Timestamp,
-    tenancy::provider::{ChangeLogins, FailedLogins},
+    Actor, Command, Level, Proposal, Rejection, RequestId, Timestamp, tenancy::provider::ChangeLogins,
 };
 use scp_state::State;
-use tokio::{sync::Mutex, time::timeout};
+use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::{LOGINS_MAX, ldap::Password};
-use crate::{Server, attempts::NOBODY, throttle::too_many, v1::Problem};
+use super::ldap::Password;
+use crate::v1::Problem;
 
 const MINUTE_MS: u64 = 60_000;
 /// Maximum number of tries, which also slows guessing in a directory that locks nobody.
@@ -59,19 +55,6 @@ impl Policy {
     /// The policy that satisfies both.
     pub(super) fn and(self, other: Self) -> Self {
         Self { tries: self.tries.min(other.tries), window_ms: self.window_ms.max(other.window_ms) }
-    }
-}
-
-/// The failures that only this server has counted, by subject. A login holds its account's lock until the directory has answered,
-/// so that concurrent logins with the right password do not use up the tries.
-pub(super) struct Binds {
-    hasher: RandomState,
-    shards: [Mutex<BTreeMap<String, FailedLogins>>; LOGINS_MAX],
-}
-
-impl Default for Binds {
-    fn default() -> Self {
-        Self { hasher: RandomState::new(), shards: std::array::from_fn(|_| Mutex::default()) }
     }
 }
 

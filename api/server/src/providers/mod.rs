@@ -21,33 +21,20 @@ pub(crate) mod users;
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
+use scp_api_core::{shared::Server, slots::overloaded, throttle::login_failed};
 use scp_model::{
     Name, Timestamp,
     encryption::secret,
     tenancy::provider::{ExternalAccount, Person, Provider},
 };
 use scp_state::State;
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::time::timeout;
 
 use self::ldap::{Connection, Entry, Password};
-use crate::{Code, Server, frame::overloaded, input::text, texts, throttle::login_failed, v1::Problem};
+use crate::{Code, input::text, texts, v1::Problem};
 
-/// Maximum concurrent directory logins on one node, so that an unresponsive directory cannot use up all of
-/// the API's request slots.
-const LOGINS_MAX: usize = 64;
 /// Timeout of a login, which is below the time limits of the API and the router.
 const LOGIN_WITHIN: Duration = Duration::from_secs(18);
-
-pub(crate) struct Limits {
-    logins: Semaphore,
-    binds: lockout::Binds,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self { logins: Semaphore::new(LOGINS_MAX), binds: lockout::Binds::default() }
-    }
-}
 
 /// Runs an exchange with a login provider, with limits on concurrency and duration, because unauthenticated
 /// clients can trigger it.

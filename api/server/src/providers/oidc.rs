@@ -13,12 +13,13 @@ use openidconnect::{
     url::form_urlencoded,
 };
 use reqwest::{RequestBuilder, StatusCode, Url, header, redirect::Policy};
+use scp_api_core::shared::Server;
 use scp_model::{Name, Text, tenancy::provider::Provider};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::{Account, Opened};
-use crate::{Server, texts};
+use crate::texts;
 
 /// Timeout for each of a login's three requests.
 const TIMEOUT: Duration = Duration::from_secs(6);

@@ -2,6 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use scp_api_core::shared::Server;
 use scp_backend::{Consensus, Consistency};
 use scp_model::{
     Actor, Command, Level, Name, Proposal, RequestId, Text, Timestamp, UserId,
@@ -13,7 +14,7 @@ use unicode_normalization::UnicodeNormalization;
 use uuid::Uuid;
 
 use super::{Account, Opened, ldap::Connection};
-use crate::{Code, Server, texts, v1::Problem};
+use crate::{Code, texts, v1::Problem};
 
 /// Commit timeout, longer than an election takes.
 const COMMIT_WITHIN: Duration = Duration::from_secs(5);

@@ -10,20 +10,24 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
+use scp_api_core::{
+    attempts,
+    authorize::Identity,
+    call::{Answer, Call},
+    invalid::Invalid,
+    response::json_text,
+    shared::Server,
+    throttle::{login_failed, too_many},
+    token::{self, CheckedLogin, Claims, Purpose},
+};
 use scp_backend::{ClusterError, Consistency, Snapshot};
 use scp_model::tenancy::User;
 
 use crate::{
-    Code, Server, attempts,
-    authorize::Identity,
+    Code,
     body::{self, Body},
-    call::{Answer, Call},
-    invalid::Invalid,
-    json_text,
     providers::{self, Claimant},
     texts,
-    throttle::{login_failed, too_many},
-    token::{self, CheckedLogin, Claims, Purpose},
     v1::{self, Problem, TOKEN_LIFETIME_S_DEFAULT, TOKEN_LIFETIME_S_MAX},
     view,
 };

@@ -1,6 +1,11 @@
 //! The route that changes the annotations of an object of any kind.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    resource,
+};
 use scp_model::{
     Kind, Subject,
     image::{Image, Visibility},
@@ -9,11 +14,9 @@ use scp_model::{
     vm::Vm,
 };
 
-use super::{resource, user};
+use super::user;
 use crate::{
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
     problem::shown,
     v1::{self, Problem},
     view,
@@ -30,7 +33,7 @@ pub(crate) async fn annotate(
         // A project's annotations need `DataClassManage`, because they state its purpose and legal basis for
         // the GDPR record of processing activities.
         Subject::Project(project) => call.may(Action::DataClassManage, Scope::Project(project))?,
-        _ => call.may_annotate(subject)?,
+        _ => may_annotate(&call, subject)?,
     }
 
     let v1::AnnotationsChange { description, metadata } = body;
@@ -60,27 +63,23 @@ fn find(call: &Call, kind: &str, name: &str, project: Option<&str>) -> Result<Su
     })
 }
 
-impl Call {
-    /// Checks the permission to change an object, which annotating it requires.
-    pub fn may_annotate(&self, subject: Subject) -> Result<(), Problem> {
-        let owner = self.state.project_of(subject).map_or(Scope::City, Scope::Project);
-        match subject {
-            Subject::Vm(_) => self.may(Action::VmManage, owner),
-            Subject::Keypair(_) => self.may(Action::KeypairManage, owner),
-            Subject::Resource(key) => {
-                self.may(resource::actions(key.kind, self.state.project_of(subject)).1, owner)
-            }
-            Subject::Image(id) => match self.state.compute.images.get(&id).map(|image| image.visibility) {
-                Some(Visibility::Public) => self.may(Action::ImagePublish, owner),
-                Some(Visibility::Private) | None => self.may(Action::ImageManage, owner),
-            },
-            Subject::Flavor(_) => self.may(Action::FlavorManage, Scope::City),
-            Subject::Project(_) => self.may(Action::ProjectManage, Scope::City),
-            Subject::Department(_) => self.may(Action::DepartmentManage, Scope::City),
-            Subject::User(_) | Subject::ApiToken(_) => self.may(Action::UserManage, Scope::City),
-            Subject::City | Subject::Node(_) | Subject::JoinToken(_) => {
-                self.may(Action::NodeManage, Scope::City)
-            }
+/// Checks the permission to change an object, which annotating it requires.
+pub fn may_annotate(call: &Call, subject: Subject) -> Result<(), Problem> {
+    let owner = call.state.project_of(subject).map_or(Scope::City, Scope::Project);
+    match subject {
+        Subject::Vm(_) => call.may(Action::VmManage, owner),
+        Subject::Keypair(_) => call.may(Action::KeypairManage, owner),
+        Subject::Resource(key) => {
+            call.may(resource::actions(key.kind, call.state.project_of(subject)).1, owner)
         }
+        Subject::Image(id) => match call.state.compute.images.get(&id).map(|image| image.visibility) {
+            Some(Visibility::Public) => call.may(Action::ImagePublish, owner),
+            Some(Visibility::Private) | None => call.may(Action::ImageManage, owner),
+        },
+        Subject::Flavor(_) => call.may(Action::FlavorManage, Scope::City),
+        Subject::Project(_) => call.may(Action::ProjectManage, Scope::City),
+        Subject::Department(_) => call.may(Action::DepartmentManage, Scope::City),
+        Subject::User(_) | Subject::ApiToken(_) => call.may(Action::UserManage, Scope::City),
+        Subject::City | Subject::Node(_) | Subject::JoinToken(_) => call.may(Action::NodeManage, Scope::City),
     }
 }

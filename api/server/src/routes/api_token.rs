@@ -1,6 +1,12 @@
 //! Routes for API tokens, with which clients act on behalf of a user.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Identity, Scope},
+    call::{Answer, Call},
+    credential::{api_token_text, new_secret},
+    invalid::{Invalid, Unusable, valid},
+};
 use scp_model::{
     ApiTokenId, Command, Subject, UserId,
     command::{CreateApiToken, ResumeApiToken, RevokeApiToken},
@@ -10,11 +16,7 @@ use scp_model::{
 use super::{label, user::project_role};
 use crate::{
     Code,
-    authorize::{Action, Identity, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    credential::{api_token_text, new_secret},
-    invalid::{Invalid, Unusable, valid},
     page::{ByProject, Filter, NoPhase},
     problem::shown,
     v1::{self, API_TOKEN_LIFETIME_S_MAX, Problem},

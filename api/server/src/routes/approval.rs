@@ -3,114 +3,48 @@
 use std::collections::BTreeSet;
 
 use axum::extract::Path;
-use scp_backend::Consistency;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    view::approvals as view,
+};
 use scp_model::{
-    Command, ProjectId, Proposal, Rejection, RequestId, Subject, Text, Timestamp,
-    command::{Access, DecideApproval, OpenEmergencyAccess, RecordAccess, RequestApproval, SetTwoPersonRule},
-    compliance::approval::{APPROVERS_MAX, Approval, ApprovalNeed},
+    Command, ProjectId, Text,
+    command::{DecideApproval, OpenEmergencyAccess, RequestApproval, SetTwoPersonRule},
+    compliance::approval::{APPROVERS_MAX, Approval},
 };
 use uuid::Uuid;
 
 use crate::{
-    authorize::{Action, Identity, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
     texts,
     v1::{self, Problem},
-    view::approvals as view,
 };
 
-impl Call {
-    fn time(&self) -> Timestamp {
-        self.cluster().now().max(self.state.time)
-    }
+/// An approval is visible to its requester, its approvers, and readers of its project's events.
+fn sees_approval(call: &Call, approval: &Approval) -> bool {
+    let project = approval.need.project;
+    let approvers = call.state.two_person_rule(project).map(|(_, approvers)| approvers);
+    let is_party = |user| {
+        approval.requester == Some(user) || approvers.is_some_and(|approvers| approvers.contains(&user))
+    };
+    let has_login = call.identity.api_token().is_none();
+    approval.is_listed(call.time())
+        && (has_login && call.identity.user().is_some_and(is_party)
+            || call.allowed(Action::EventRead, project.map_or(Scope::City, Scope::Project)))
+}
 
-    /// Checks the two-person rule for a read that is not recorded in the audit log.
-    pub async fn may_read(&self, access: Access, subject: Subject) -> Result<(), Problem> {
-        let read = Command::RecordAccess(Box::new(RecordAccess { access, subject, abroad: None }));
-        match self.state.approvals_of(self.actor(), &read, self.time()) {
-            Ok(_) => self.permit.confirm(self.age_ms).await,
-            Err(need) => Err(self.unapproved(*need).await),
-        }
-    }
+fn find_approval<'a>(call: &'a Call, text: &str) -> Result<(u64, &'a Approval), Problem> {
+    let found =
+        text.parse().ok().and_then(|number: u64| Some((number, call.state.tenancy.approvals.get(&number)?)));
+    found
+        .filter(|(_, approval)| sees_approval(call, approval))
+        .ok_or_else(|| Problem::not_found("request", text).remedy("See the open ones: scpctl approval list"))
+}
 
-    /// Creates an approval request for the refused action, and returns a problem that names the request.
-    pub(crate) async fn unapproved(&self, need: ApprovalNeed) -> Problem {
-        let problem = Problem::from(Rejection::ApprovalNeeded { need: Box::new(need.clone()) });
-        if matches!(self.identity, Identity::Visitor(_)) {
-            return problem.remedy("Ask the project's members in that city.");
-        }
-
-        let approvers = view::rule(&self.state, need.project).approvers;
-        let approvers: Vec<String> = approvers.into_iter().map(|approver| approver.name).collect();
-        match self.open_request(need).await {
-            Ok(request) => {
-                let number = request.number;
-                let others: Vec<&str> = approvers
-                    .iter()
-                    .filter(|approver| !request.agreed.contains(approver))
-                    .map(String::as_str)
-                    .collect();
-
-                let count = if request.agreed.is_empty() { "two" } else { "one" };
-                let notice = request
-                    .valid_from
-                    .map(|at| format!(" (or from {at} on, unless one of them closes it)"))
-                    .unwrap_or_default();
-                Problem { detail: problem.detail.semicolon(&format!("request {number} is open")), ..problem }
-                    .remedy(format!(
-                        "Repeat it after {count} of {}{notice} ran: scpctl approval approve {number}",
-                        others.join(", ")
-                    ))
-            }
-            Err(failure) => problem.reason(Text::from("no request was opened").colon(&failure.detail)),
-        }
-    }
-
-    async fn open_request(&self, need: ApprovalNeed) -> Result<v1::Approval, Problem> {
-        let actor = self.actor();
-        let time = self.time();
-        let mut state = self.state.clone();
-        if state.approval_for(actor, &need, time).is_none() {
-            let request = RequestApproval { need: need.clone(), reason: String::new() };
-            let command = Command::RequestApproval(Box::new(request));
-            let proposal =
-                Proposal { request: RequestId(Uuid::new_v4()), actor, time: self.cluster().now(), command };
-            self.cluster().propose(proposal).await?.result?;
-            state = self.cluster().read(Consistency::Linearizable).await?.state;
-        }
-
-        let (number, approval) = self.made(state.approval_for(actor, &need, time))?;
-        Ok(view::approval(&state, number, approval, time))
-    }
-
-    /// An approval is visible to its requester, its approvers, and readers of its project's events.
-    fn sees_approval(&self, approval: &Approval) -> bool {
-        let project = approval.need.project;
-        let approvers = self.state.two_person_rule(project).map(|(_, approvers)| approvers);
-        let is_party = |user| {
-            approval.requester == Some(user) || approvers.is_some_and(|approvers| approvers.contains(&user))
-        };
-        let has_login = self.identity.api_token().is_none();
-        approval.is_listed(self.time())
-            && (has_login && self.identity.user().is_some_and(is_party)
-                || self.allowed(Action::EventRead, project.map_or(Scope::City, Scope::Project)))
-    }
-
-    fn find_approval(&self, text: &str) -> Result<(u64, &Approval), Problem> {
-        let found = text
-            .parse()
-            .ok()
-            .and_then(|number: u64| Some((number, self.state.tenancy.approvals.get(&number)?)));
-        found.filter(|(_, approval)| self.sees_approval(approval)).ok_or_else(|| {
-            Problem::not_found("request", text).remedy("See the open ones: scpctl approval list")
-        })
-    }
-
-    fn show_approval(&self, found: Option<(u64, &Approval)>) -> Answer {
-        let (number, approval) = self.made(found)?;
-        self.ok(&view::approval(&self.state, number, approval, self.time()))
-    }
+fn show_approval(call: &Call, found: Option<(u64, &Approval)>) -> Answer {
+    let (number, approval) = call.made(found)?;
+    call.ok(&view::approval(&call.state, number, approval, call.time()))
 }
 
 fn project_of(call: &Call, query: &v1::OneQuery) -> Result<Option<ProjectId>, Problem> {
@@ -156,7 +90,7 @@ pub(crate) async fn set_two_person_rule(
 }
 
 pub(crate) async fn list_approvals(call: Call) -> Answer {
-    let visible = call.state.tenancy.approvals.iter().filter(|(_, approval)| call.sees_approval(approval));
+    let visible = call.state.tenancy.approvals.iter().filter(|(_, approval)| sees_approval(&call, approval));
     let items = visible
         .map(|(number, approval)| view::approval(&call.state, *number, approval, call.time()))
         .collect();
@@ -184,21 +118,21 @@ pub(crate) async fn request_access(mut call: Call, Body(body): Body<v1::AccessRe
             == (call.identity.user(), &need, is_emergency)
     };
     let newest = call.state.tenancy.approvals.iter().rev().find(|(_, approval)| is_meant(approval));
-    call.show_approval(newest.map(|(number, approval)| (*number, approval)))
+    show_approval(&call, newest.map(|(number, approval)| (*number, approval)))
 }
 
 pub(crate) async fn approve_request(mut call: Call, Path(number): Path<String>) -> Answer {
-    let (number, approval) = call.find_approval(&number)?;
+    let (number, approval) = find_approval(&call, &number)?;
     let decide = DecideApproval { number, project: approval.need.project, agrees: true };
     call.commit(Command::DecideApproval(decide)).await?;
-    call.show_approval(call.state.tenancy.approvals.get(&number).map(|approval| (number, approval)))
+    show_approval(&call, call.state.tenancy.approvals.get(&number).map(|approval| (number, approval)))
 }
 
 pub(crate) async fn close_request(mut call: Call, Path(number): Path<String>) -> Answer {
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
-    let (number, approval) = call.find_approval(&number)?;
+    let (number, approval) = find_approval(&call, &number)?;
     let decide = DecideApproval { number, project: approval.need.project, agrees: false };
     call.commit(Command::DecideApproval(decide)).await?;
     call.no_content()

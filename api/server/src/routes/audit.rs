@@ -6,6 +6,12 @@ use std::{
 };
 
 use futures::future::join_all;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::Invalid,
+    view::node_reference,
+};
 use scp_backend::{
     audit::{AuditCheck, AuditEntry, AuditSearch},
     requests::{CheckAudit, GetOldestAuditTime, QUICK, SLOW},
@@ -17,10 +23,7 @@ use scp_state::State;
 use crate::{
     Code,
     audit_visibility::is_visible,
-    authorize::{Action, Scope},
     body::Params,
-    call::{Answer, Call},
-    invalid::Invalid,
     v1::{self, AUDIT_EXPORT_MAX, LIMIT_DEFAULT, LIMIT_MAX, Problem},
     view,
 };
@@ -206,7 +209,7 @@ fn filter(call: &Call, query: &v1::AuditQuery, projects: &[(ProjectId, String)])
 /// Builds the metadata of an export. Fails if the audit files were altered, because a server must not sign
 /// their contents.
 fn export(call: &Call, filter: Vec<String>, check: &AuditCheck) -> Result<Box<v1::AuditExport>, Problem> {
-    let node = view::node_reference(&call.state, call.cluster().node());
+    let node = node_reference(&call.state, call.cluster().node());
     if let Some(fault) = check.changed.first() {
         let detail = format!("the audit log on {} was changed, so it is not signed", node.name);
         return Err(Problem::new(Code::WrongState, detail).reason(fault.to_string()).remedy(
@@ -257,7 +260,7 @@ pub(crate) async fn check(call: Call, Params(query): Params<v1::AuditCheckQuery>
     let lost = view::audit::gaps(&lost(&call.state, &checks.iter().flatten().collect::<Vec<_>>()));
     let items = nodes.into_iter().zip(checks).zip(oldest);
     let items = items.map(|((node, check), oldest)| {
-        view::audit::audit_check(view::node_reference(&call.state, node), check, oldest.ok().flatten())
+        view::audit::audit_check(node_reference(&call.state, node), check, oldest.ok().flatten())
     });
     let countersignatures = view::audit::countersignatures(&call.state);
     call.ok(&v1::AuditChecks { items: items.collect(), lost, countersignatures })

@@ -3,6 +3,11 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    view::node_reference,
+};
 use scp_backend::{
     ClusterError,
     requests::{GetAuthorityInUse, NodeRequest, PrepareAuthority, QUICK, Request},
@@ -12,9 +17,7 @@ use scp_model::{Command, NodeId, Rejection, Subject};
 use super::node;
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call},
     v1::{self, Problem},
     view,
 };
@@ -51,7 +54,7 @@ pub(crate) async fn replace_authority(mut call: Call, Body(body): Body<v1::Autho
 
     let stolen = body.stolen.as_deref().map(|name| node::find(&call, name)).transpose()?;
     if let Some(node) = stolen.filter(|node| call.state.nodes.get(node).is_some_and(|node| node.is_up())) {
-        let name = view::node_reference(&call.state, node).name;
+        let name = node_reference(&call.state, node).name;
         return Err(Problem::from(Rejection::WrongState {
             subject: Subject::Node(node),
             state: "up".into(),

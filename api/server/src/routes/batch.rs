@@ -13,17 +13,20 @@ use futures::{
     FutureExt, StreamExt,
     stream::{self, FuturesUnordered},
 };
+use scp_api_core::{
+    batch_context::{BatchContext, Proposals},
+    call::{Answer, Call},
+    response::finish,
+    shared::Server,
+    slots::overloaded,
+};
+use scp_backend::internal;
 use tokio::time::sleep;
 use tower::ServiceExt;
 use uuid::Uuid;
 
 use crate::{
-    Server,
-    batch_context::{BatchContext, Proposals},
     body::Body,
-    call::{Answer, Call},
-    errors::internal,
-    frame::{finish, overloaded},
     problem::shown,
     v1::{self, BATCH_CHANGES_MAX, BODY_BYTES_MAX, Batch, Change, Problem},
 };
@@ -68,7 +71,7 @@ pub(crate) async fn carry_out(State(Many { server, routes }): State<Many>, reque
             let uri = request.uri().clone();
             let work =
                 routes.clone().oneshot(request).map(|answer| answer.unwrap_or_else(|never| match never {}));
-            line(at, crate::attempts::observed(server.clone(), method, uri, work), id.clone())
+            line(at, scp_api_core::attempts::observed(server.clone(), method, uri, work), id.clone())
         })
         .collect();
 

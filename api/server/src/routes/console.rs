@@ -15,6 +15,12 @@ use axum::{
     http::{HeaderValue, header},
     response::{IntoResponse, Response},
 };
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::Invalid,
+    revocation::{Expiry, Permit},
+};
 use scp_backend::{
     Duplex, node_of,
     requests::{GetConsoleLog, QUICK},
@@ -31,11 +37,7 @@ use tokio::{
 
 use crate::{
     Code,
-    authorize::Action,
     body::Params,
-    call::{Answer, Call},
-    invalid::Invalid,
-    revocation::{Expiry, Permit},
     v1::{self, CONSOLE_LOG_BYTES_DEFAULT, CONSOLE_LOG_BYTES_MAX, Problem},
 };
 
@@ -105,7 +107,7 @@ pub(crate) async fn connect(
 /// An authorised WebSocket request, with its slot in the limit on open WebSockets.
 pub(crate) struct Admitted {
     upgrade: WebSocketUpgrade,
-    place: crate::slots::Slot,
+    place: scp_api_core::slots::Slot,
 }
 
 /// Refuses callers who may not access the inside of the VM.
@@ -117,7 +119,7 @@ fn admitted(
 ) -> Result<(VmId, Admitted), Problem> {
     // Look the VM up with the read permission only, so that a project reader gets "forbidden" instead of "not found".
     let vm: &Vm = call.find(Action::VmRead, vm, project)?;
-    call.may(Action::VmConsole, crate::Scope::Project(vm.spec.project))?;
+    call.may(Action::VmConsole, Scope::Project(vm.spec.project))?;
     if vm.status.phase == VmPhase::Stopped {
         return Err(stopped(vm));
     }
@@ -243,7 +245,7 @@ pub(crate) async fn log(
     invalid.finish()?;
 
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
-    call.may(Action::VmConsole, crate::Scope::Project(vm.spec.project))?;
+    call.may(Action::VmConsole, Scope::Project(vm.spec.project))?;
     call.look(Access::ConsoleLog, Subject::Vm(vm.id)).await?;
 
     let request = GetConsoleLog { vm: vm.id, bytes_max };

@@ -1,16 +1,16 @@
 //! The route that lists the entries that administrators have registered through Keystone.
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+};
 use scp_model::{
     Subject,
     tenancy::directory::{Entry, EntryKind, Holder, Registered},
 };
 use scp_state::State;
 
-use crate::{
-    authorize::{Action, Scope},
-    call::{Answer, Call},
-    v1,
-};
+use crate::v1;
 
 pub(crate) async fn show_directory(call: Call) -> Answer {
     call.may(Action::UserRead, Scope::City)?;

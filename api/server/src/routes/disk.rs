@@ -1,6 +1,11 @@
 //! Routes for server disks and their use for volumes.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::Invalid,
+};
 use scp_backend::{
     ClusterError,
     requests::{AttachDisk, FormatDisk, ListDevices, QUICK, SLOW},
@@ -14,10 +19,7 @@ use scp_model::{
 
 use super::node::find;
 use crate::{
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call},
-    invalid::Invalid,
     texts,
     v1::{self, Problem},
     view,

@@ -3,17 +3,15 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, valid},
+};
 use scp_backend::requests::GetKeyStanding;
 use scp_model::{Command, command::SetRecoveryKey};
 
-use crate::{
-    authorize::{Action, Scope},
-    body::Body,
-    call::{Answer, Call},
-    input::recovery_code::parse_key,
-    invalid::{Invalid, valid},
-    v1, view,
-};
+use crate::{body::Body, input::recovery_code::parse_key, v1, view};
 
 /// Timeout for a node's response, which comes from memory.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);

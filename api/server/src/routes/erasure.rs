@@ -1,14 +1,16 @@
 //! Routes that erase a project, and report on the erasure.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+};
 use scp_client::signed::{self, Said};
 use scp_model::{
     Command, Kind, ProjectId, Rejection, command::EraseProject, compliance::erasure::ProjectErasure,
 };
 
 use crate::{
-    authorize::{Action, Scope},
-    call::{Answer, Call},
     v1::{self, Problem},
     view,
 };

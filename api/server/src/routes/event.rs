@@ -17,6 +17,14 @@ use axum::{
 };
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt, stream};
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call, Check, Proof, identify},
+    event_cache::frame,
+    invalid::{Invalid, Unusable},
+    revocation::Expiry,
+    shared::Server,
+};
 use scp_backend::{Consistency, Snapshot};
 use scp_model::{Event, ProjectId};
 use scp_state::State;
@@ -26,13 +34,9 @@ use tokio::{
 };
 
 use crate::{
-    Action, Code, Scope, Server,
+    Code,
     body::Params,
-    call::{Answer, Call, Check, Proof, identify},
-    event_cache::frame,
     event_visibility::{SubjectKind, is_kept, oldest, visible},
-    invalid::{Invalid, Unusable},
-    revocation::Expiry,
     v1::{self, EventQuery, LIMIT_DEFAULT, LIMIT_MAX, Problem, Ready, Resync, SSE_READY, SSE_RESYNC},
     view,
 };
@@ -167,7 +171,7 @@ struct Watcher {
     next: u64,
     /// When the next message is due. Without an event, a keepalive is sent.
     silent_until: Instant,
-    _place: crate::slots::Slot,
+    _place: scp_api_core::slots::Slot,
 }
 
 impl Watcher {
@@ -195,7 +199,7 @@ impl Watcher {
             let told = events.take(BATCH).inspect(|event| (seen, next) = (seen + 1, event.sequence + 1));
             let told = told.filter(|event| self.wanted.has(event) && visible(&identity, event));
             let mut frames = BytesMut::new();
-            shared.event_cache.append(&mut frames, &state, told);
+            shared.event_cache.append(&mut frames, told, |event| view::event(&state, event));
             self.next = next;
 
             if !frames.is_empty() {

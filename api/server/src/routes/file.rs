@@ -1,21 +1,24 @@
-//! Routes for the [files](crate::operations::files) that operations read and write, and for all that count against a disk quota.
+//! Routes for the [files](scp_operations::files) that operations read and write, and for all that count against a disk quota.
 
 use axum::extract::{Path, Request};
+use scp_api_core::{
+    authorize::{Action, Identity, Scope},
+    call::{Answer, Call},
+    staging,
+    upload::{content_length, receive},
+};
 use scp_model::{
     Command, ImageId,
     command::{Access, DeleteArchive},
     image::Image,
     operation::{Operation, OperationPhase},
 };
+use scp_operations::{files, view as operation_view};
 
 use crate::{
     Code,
-    authorize::{Action, Identity, Scope},
     body::Params,
-    call::{Answer, Call},
-    operations::files,
-    staging, texts,
-    upload::{content_length, receive},
+    texts,
     v1::{self, Problem},
     view,
 };
@@ -60,7 +63,7 @@ fn find<'a>(call: &'a Call, text: &str) -> Result<(&'a Operation, &'a Image), Pr
         .filter(|image| image.is_archive);
 
     let mut own = call.state.operations.all().filter(|operation| {
-        operation.phase == OperationPhase::Succeeded && view::operation::is_own(call, operation)
+        operation.phase == OperationPhase::Succeeded && operation_view::is_own(call, operation)
     });
     let found = file
         .and_then(|file| Some((&**own.find(|operation| operation.files().any(|id| id == file.id))?, file)));

@@ -1,18 +1,20 @@
 //! Routes for flavors: named VM sizes.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, valid},
+};
 use scp_model::{
     Command, FlavorId, Resources, Subject,
     command::{CreateFlavor, DeleteFlavor},
     vm::flavor::{Flavor, RESOURCES_MAX, RESOURCES_MIN},
 };
+use scp_operations::admission::vm::VCPUS_MAX;
 
 use crate::{
-    admission::vm::VCPUS_MAX,
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::{Invalid, valid},
     page::{ByProject, Filter, NoPhase},
     v1::{self, Problem},
     view,

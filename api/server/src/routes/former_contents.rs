@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use scp_api_core::call::{Call, derived};
 use scp_model::{
     Command, ImageId, Level, Name, ProjectId, ResourceId, Subject, Unit, VmId,
     command::{ImageChange, RecordVmSnapshot, RegisterImage},
@@ -14,15 +15,10 @@ use scp_model::{
     vm::snapshot::SourceVolume,
     volume::{Contents, Volume, snapshot::SnapshotOwner},
 };
+use scp_operations::admission::image::{About, copy_keeps_policy, worth_sending};
 use scp_state::State;
 
-use crate::{
-    Code,
-    admission::image::{About, copy_keeps_policy, worth_sending},
-    call::{Call, derived},
-    texts,
-    v1::Problem,
-};
+use crate::{Code, texts, v1::Problem};
 
 /// The volumes whose contents a command replaces.
 pub(super) struct Replaced<'a> {

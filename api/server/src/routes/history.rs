@@ -7,6 +7,12 @@ use axum::{
     http::{HeaderValue, request::Parts},
 };
 use futures::{StreamExt, stream};
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    shared::Server,
+    view::node_reference,
+};
 use scp_backend::{
     history::{self, Object, Row},
     requests::GetHistory,
@@ -15,12 +21,8 @@ use scp_model::{Kind, NodeId, vm::Vm};
 use tokio::time::sleep;
 
 use crate::{
-    Server,
-    authorize::{Action, Scope},
     body::Params,
-    call::{Answer, Call},
     v1::{self, CONSISTENCY, HistoryKind, HistoryRange, Problem},
-    view::node_reference,
 };
 
 /// Timeout, so that a hung node does not hide the records of the others.

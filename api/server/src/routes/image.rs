@@ -11,6 +11,12 @@ use std::{
 
 use axum::extract::{Path, Request};
 use futures::StreamExt;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    upload::{Format, NewFile, content_length, receive, store},
+};
 use scp_formats::ovf::manifest::Digest;
 use scp_model::{
     Command, ImageId, Name, OperationId, ProjectId, Subject,
@@ -18,19 +24,16 @@ use scp_model::{
     image::{Firmware, Image, ImageContent, Membership, Origin, Visibility},
     operation::{CopyImage, CopySource, Work},
 };
+use scp_operations::{
+    Prefer,
+    admission::image::{About, action_for, firmware, readable_volume, worth_sending},
+};
 
-pub use crate::admission::image::{About, action_for, copy_keeps_policy, may_be_here, volume_may_be_here};
 use crate::{
     Code,
-    admission::image::{firmware, readable_volume, worth_sending},
-    authorize::{Action, Scope},
     body::{Body as JsonBody, Params},
-    call::{Answer, Call},
-    invalid::{Invalid, Unusable, valid},
-    operations::{self, Prefer},
     page::{ByProject, Filter},
     texts,
-    upload::{Format, NewFile, content_length, receive, store},
     v1::{self, Problem},
     view,
 };
@@ -107,7 +110,7 @@ pub(crate) async fn upload(
         };
 
         if let Some(accepted) =
-            operations::perform(&mut call, operation, Work::CopyImage(work), prefer).await?
+            scp_operations::perform(&mut call, operation, Work::CopyImage(work), prefer).await?
         {
             return Ok(accepted);
         }

@@ -1,5 +1,9 @@
 //! An administrator's approval of servers that operators invite.
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+};
 use scp_model::{
     Command,
     command::{ApproveJoin, SetJoinApproval},
@@ -8,9 +12,7 @@ use scp_model::{
 
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call},
     problem::shown,
     v1::{self, Problem},
     view,

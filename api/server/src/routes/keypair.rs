@@ -1,6 +1,11 @@
 //! SSH public keys.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+};
 use scp_model::{
     Command, KeypairId, Subject,
     command::{CreateKeypair, DeleteKeypair},
@@ -8,10 +13,7 @@ use scp_model::{
 };
 
 use crate::{
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::{Invalid, Unusable, valid},
     page::{ByProject, Filter, NoPhase},
     ssh_keys::public_key,
     v1, view,

@@ -1,6 +1,12 @@
 //! Routes that set labels on the kinds that predate [resources](super::resource) and have no generic change route.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::Invalid,
+    labels,
+};
 use scp_model::{
     Subject,
     image::{Image, Visibility},
@@ -9,11 +15,7 @@ use scp_model::{
 
 use super::node;
 use crate::{
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::Invalid,
-    labels,
     v1::{self, Problem},
     view,
 };

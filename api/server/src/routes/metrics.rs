@@ -17,8 +17,15 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::{Registry, Unit},
 };
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    probes::{Prober, plan},
+    shared::Server,
+    view::node_reference,
+};
 use scp_backend::{
-    Agreement, Consistency, LiveNode, ServiceHealth, Snapshot,
+    Agreement, Consistency, LiveNode, ServiceHealth, Snapshot, internal,
     probe::Recency,
     requests::{GetReadings, QUICK},
 };
@@ -26,11 +33,6 @@ use scp_model::NodeId;
 use scp_state::State as City;
 
 use crate::{
-    Server,
-    authorize::{Action, Scope},
-    call::{Answer, Call},
-    errors::internal,
-    probes::{Prober, plan},
     v1::{self, CONSISTENCY},
     view,
 };
@@ -58,7 +60,7 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     apps::register(&mut registry, &state, &cluster.traffic().await);
 
     let readings = cluster.call(cluster.node(), GetReadings {}, QUICK).await.unwrap_or_default();
-    load::register(&mut registry, &view::node_reference(&state, cluster.node()).name, &readings);
+    load::register(&mut registry, &node_reference(&state, cluster.node()).name, &readings);
     live(&mut registry, &state, &cluster.live_nodes());
     services(&mut registry, &cluster.services());
 

@@ -1,6 +1,11 @@
 //! Live migration of VMs.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+};
 use scp_model::{
     Command, Epoch, NodeId, Subject, VmId,
     vm::{
@@ -10,10 +15,7 @@ use scp_model::{
 };
 
 use crate::{
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::{Invalid, Unusable, valid},
     v1::{self, Problem},
     view,
 };

@@ -10,7 +10,7 @@ macro_rules! route {
 }
 
 pub mod access;
-mod annotation;
+pub mod annotation;
 pub mod api_token;
 mod approval;
 mod audit;
@@ -62,12 +62,12 @@ mod vm_import;
 mod vm_snapshot;
 
 use axum::routing::MethodRouter;
+use scp_api_core::shared::Server;
 use scp_client::routes::Route;
 use utoipa::openapi::Paths;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
 pub(crate) use self::batch::Many;
-use crate::Server;
 
 pub(crate) fn all() -> OpenApiRouter<Server> {
     OpenApiRouter::new()

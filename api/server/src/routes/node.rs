@@ -1,6 +1,12 @@
 //! Nodes and join tokens.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, valid},
+    probes::{Prober, plan},
+};
 use scp_backend::{
     ClusterError, LeftVms,
     probe::Recency,
@@ -15,12 +21,8 @@ use sha2::Digest as _;
 
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::{Invalid, valid},
     page::{ByProject, Filter, NoPhase},
-    probes::{Prober, plan},
     texts,
     v1::{self, JOIN_TOKEN_LIFETIME_S_DEFAULT, JOIN_TOKEN_LIFETIME_S_MAX, Problem},
     view,

@@ -3,32 +3,34 @@
 use std::collections::BTreeMap;
 
 use axum::{extract::Path, http::StatusCode};
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    shared::Server,
+};
 use scp_model::{
     OperationId,
     operation::{Operation, OperationChange, OperationPhase, Work},
+};
+use scp_operations::{
+    Prefer, Steps, files,
+    kinds::{
+        city::upgrade::{self, CityUpgradeSteps},
+        request::{Admitted, admit, attach_files},
+    },
+    view, workflow,
 };
 use scp_workflow::Request;
 use utoipa::{PartialSchema, ToSchema};
 use utoipa_axum::router::UtoipaMethodRouter;
 
 use crate::{
-    Code, Server,
-    authorize::{Action, Scope},
+    Code,
     body::{Body, Params},
-    call::{Answer, Call},
-    operations::{
-        self, Prefer, Steps, files,
-        kinds::{
-            city::upgrade::{self, CityUpgradeSteps},
-            request::{Admitted, admit, attach_files},
-        },
-        workflow,
-    },
     page::{ByProject, Filter},
     routes::resource::{app::deploy::check_claims, database::import::check_password},
     texts,
     v1::{self, Problem},
-    view::operation as view,
 };
 
 /// Whether the operation is the caller's own copy of a public image. This case is for operators, who have no
@@ -78,7 +80,7 @@ pub(crate) async fn start_operation(
     let id = workflow::id(&call);
     if call.state.operations.get(id).is_none() {
         let Admitted { mut work, output_bytes } = admit(&call, &mut request)?;
-        operations::has_no_rival(&call, id, &Work::Workflow(work.clone()))?;
+        scp_operations::has_no_rival(&call, id, &Work::Workflow(work.clone()))?;
 
         if let Request::DumpImport(import) = &request {
             check_password(&call, &import.into)?;

@@ -7,6 +7,12 @@ use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
 };
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::Invalid,
+    view::node_reference,
+};
 use scp_backend::{
     QueuedMail,
     requests::{GetMailQueue, QUICK, SLOW, TestOutbound},
@@ -22,13 +28,9 @@ use scp_model::{
 use scp_state::State;
 
 use crate::{
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call},
     input::alert::{self, Destination},
-    invalid::Invalid,
     texts, v1,
-    view::node_reference,
 };
 
 const MICROSOFT_SCOPE: &str = "https://outlook.office365.com/.default";

@@ -1,14 +1,13 @@
 //! Routes for overcommit ratios: how far VM allocations may exceed capacity.
 
-use scp_model::{Command, Subject, command::SetOvercommit, units};
-
-use crate::{
+use scp_api_core::{
     authorize::{Action, Scope},
-    body::Body,
     call::{Answer, Call},
     invalid::Invalid,
-    v1, view,
 };
+use scp_model::{Command, Subject, command::SetOvercommit, units};
+
+use crate::{body::Body, v1, view};
 
 pub(crate) async fn show_overcommit(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;

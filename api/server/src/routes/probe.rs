@@ -1,16 +1,18 @@
 //! Routes that send a real request to one service.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::Action,
+    call::{Answer, Call},
+    probes::{Prober, Service, plan},
+    view::verdict::bare_result,
+};
 use scp_backend::{full_disks::nearly_full, probe::Recency};
 use scp_model::{Kind, verdict::ServiceKind, vm::Vm};
 
 use crate::{
-    authorize::Action,
     body::Params,
-    call::{Answer, Call},
-    probes::{Prober, Service, plan},
     v1::{self, ServiceState},
-    view::verdict::bare_result,
 };
 
 pub(crate) async fn probe_app(

@@ -2,6 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    view::project_reference,
+};
 use scp_model::{
     Kind, Name, Subject, Timestamp,
     backup::{
@@ -18,13 +23,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::residency::said;
-use crate::{
-    authorize::{Action, Scope},
-    body::Params,
-    call::{Answer, Call},
-    health::count,
-    v1, view,
-};
+use crate::{body::Params, health::count, v1, view};
 
 const DAY_S: u64 = 24 * 3600;
 
@@ -44,7 +43,7 @@ pub(crate) async fn show_processing(call: Call, Params(query): Params<v1::OneQue
 }
 
 fn activity(state: &State, project: &Project, places: &v1::Where) -> v1::ProcessingActivity {
-    let reference = view::project_reference(state, project.id);
+    let reference = project_reference(state, project.id);
     let own = || {
         places
             .holdings

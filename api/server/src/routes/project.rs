@@ -1,6 +1,11 @@
 //! Departments, projects and quotas.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, valid},
+};
 use scp_model::{
     Command, DepartmentId, Kind, ProjectId, Subject,
     command::{CreateDepartment, CreateProject, DeleteDepartment, DeleteProject, SetQuota, SetResourceQuota},
@@ -8,10 +13,7 @@ use scp_model::{
 };
 
 use crate::{
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::{Invalid, valid},
     page::{ByProject, Filter, NoPhase},
     problem::Code,
     texts,

@@ -7,6 +7,12 @@ use axum::{
     http::StatusCode,
 };
 use data_encoding::BASE64;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    upload::{content_length, receive},
+    view::project_reference,
+};
 use scp_client::signed::{self, Said};
 use scp_model::{
     Digest, ImageId, Kind, OperationId, ProjectId, Rejection, Subject,
@@ -15,19 +21,16 @@ use scp_model::{
     tenancy::City,
     volume::Contents,
 };
+use scp_operations::{
+    Steps, job,
+    kinds::project::download::{ExportDownloadSteps, Plan, READY},
+    view as operation_view, workflow,
+};
 use scp_workflow::project::import::{INCOMPLETE, LABEL};
 
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    operations::{
-        Steps, job,
-        kinds::project::download::{ExportDownloadSteps, Plan, READY},
-        workflow,
-    },
-    upload::{content_length, receive},
     v1::{self, Problem},
     view,
 };
@@ -93,7 +96,7 @@ pub(crate) async fn sign_project_export(
         city: reference(city),
         country: city.country.to_string(),
         controller: call.state.residency.controller.clone(),
-        project: view::project_reference(&call.state, project),
+        project: project_reference(&call.state, project),
         exported_by: call.who(),
         checksums: checksums.to_string(),
         answered_at: call.cluster().now().max(call.state.time).into(),
@@ -144,7 +147,7 @@ pub(crate) async fn start_export_download(
 
     call.answer(
         StatusCode::ACCEPTED,
-        &view::operation::operation(&call, call.made(call.state.operations.get(id))?),
+        &operation_view::operation(&call, call.made(call.state.operations.get(id))?),
     )
 }
 
@@ -180,7 +183,7 @@ pub(crate) async fn renew_export_download(
     }
 
     call.ok(&v1::ExportDownload {
-        operation: view::operation::operation(&call, operation),
+        operation: operation_view::operation(&call, operation),
         is_ready: operation.checkpoints.contains_key(READY),
         snapshots: snapshots.into_values().collect(),
     })

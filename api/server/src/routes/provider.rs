@@ -2,6 +2,12 @@
 
 use axum::extract::Path;
 use reqwest::Url;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    view,
+};
 use scp_model::{
     Command, Level, Name, Text, control_character,
     encryption::secret,
@@ -15,10 +21,7 @@ use scp_state::State;
 use super::single_sign_on::redirect_uri;
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call},
-    invalid::{Invalid, Unusable, valid},
     providers::{
         self, Opened, find,
         ldap::{self, Connection},
@@ -26,7 +29,6 @@ use crate::{
     },
     texts,
     v1::{self, Problem},
-    view,
 };
 
 /// Maximum number of URLs. A login must be able to try them all within its time limit.

@@ -1,6 +1,10 @@
 //! Serves images piece by piece, to clients and to other cities.
 
 use axum::{extract::Path, response::IntoResponse};
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+};
 use scp_backend::chunks;
 use scp_model::{
     Digest, Subject,
@@ -8,9 +12,7 @@ use scp_model::{
 };
 
 use crate::{
-    authorize::{Action, Scope},
     body::Params,
-    call::{Answer, Call},
     v1::{self, Problem},
 };
 

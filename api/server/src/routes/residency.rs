@@ -3,6 +3,12 @@
 use std::{str::FromStr, time::Duration};
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, valid},
+    view::{node_reference, project_reference},
+};
 use scp_client::signed::{self, Said};
 use scp_model::{
     Command, Country, Kind, ProjectId, ResourceKey, Subject, Timestamp,
@@ -12,10 +18,7 @@ use scp_model::{
 };
 
 use crate::{
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::{Invalid, valid},
     problem::Code,
     texts,
     v1::{self, Problem, WHERE_ENTRIES_MAX},
@@ -206,7 +209,7 @@ async fn queued_mail(call: &Call, query: &v1::WhereQuery) -> (view::MailHolders,
 
     for (node, reply) in super::outbound::mail_queues(call, MAIL_TIMEOUT).await {
         let Some((_, mails)) = reply else {
-            let name = view::node_reference(&call.state, node).name;
+            let name = node_reference(&call.state, node).name;
             omitted.push(format!("mail that was queued on {name}, which does not answer"));
             continue;
         };
@@ -271,7 +274,7 @@ pub(super) async fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Wher
         at: at.into(),
         answered_at: now.into(),
         known_from: call.state.residency.holdings_known_from.max(Timestamp(0)).into(),
-        project: project.map(|project| view::project_reference(&call.state, project.id)),
+        project: project.map(|project| project_reference(&call.state, project.id)),
         holdings,
         warnings,
         not_listed,

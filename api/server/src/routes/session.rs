@@ -6,16 +6,19 @@ use axum::{
     http::{HeaderValue, StatusCode, header, request::Parts},
     response::IntoResponse,
 };
+use scp_api_core::{
+    call::{Answer, Call},
+    credential::Credential,
+    session,
+    shared::Server,
+    token::Purpose,
+};
 use scp_model::{Command, Timestamp, command::EndSession};
 
 use super::access::{authenticate, client_address};
 use crate::{
-    Code, Server,
+    Code,
     body::{self, Body},
-    call::{Answer, Call},
-    credential::Credential,
-    session,
-    token::Purpose,
     v1::{self, Problem},
 };
 

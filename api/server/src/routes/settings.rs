@@ -1,17 +1,16 @@
 //! Routes for the city's settings and its maintenance switch.
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::Invalid,
+};
 use scp_formats::time_zone;
 use scp_model::{
     Command, Subject, command::SettingsChange, database::locale, settings::region::RegionSettings,
 };
 
-use crate::{
-    authorize::{Action, Scope},
-    body::Body,
-    call::{Answer, Call},
-    invalid::Invalid,
-    v1,
-};
+use crate::{body::Body, v1};
 
 pub(crate) async fn show_city_settings(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;

@@ -7,6 +7,13 @@ use axum::{
     http::{HeaderValue, request::Parts},
 };
 use futures::future::join_all;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::Invalid,
+    shared::Server,
+    view,
+};
 use scp_backend::requests::ShutDown;
 use scp_model::{
     Command, NodeId, Subject,
@@ -15,13 +22,8 @@ use scp_model::{
 use tokio::time::timeout;
 
 use crate::{
-    Server,
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call},
-    invalid::Invalid,
     v1::{self, CONSISTENCY, Problem, SHUTDOWN_DEADLINE_S_DEFAULT},
-    view,
 };
 
 /// Timeout for reaching a quorum, and for each node's reply. It is short enough that all steps finish before

@@ -15,6 +15,15 @@ use axum::{
     response::{AppendHeaders, IntoResponse, Redirect, Response},
 };
 use data_encoding::HEXLOWER;
+use scp_api_core::{
+    attempts,
+    call::{Answer, Call},
+    credential::Credential,
+    session,
+    shared::Server,
+    token::{self, CheckedLogin, Claims, Purpose, TokenError},
+    totp::Standing,
+};
 use scp_backend::Consistency;
 use scp_model::tenancy::provider::Provider;
 use sha2::{Digest, Sha256};
@@ -22,18 +31,13 @@ use uuid::{Builder, Uuid};
 
 use super::access::{client_address, freshest};
 use crate::{
-    Code, Server, attempts,
+    Code,
     body::{self, Body},
-    call::{Answer, Call},
-    credential::Credential,
     providers::{
         self, Opened,
         oidc::{self, Issuer},
         users,
     },
-    session,
-    token::{self, CheckedLogin, Claims, Purpose, TokenError},
-    totp::Standing,
     v1::{self, Problem, TOKEN_LIFETIME_S_DEFAULT},
 };
 

@@ -4,12 +4,15 @@ use axum::{
     extract::{FromRequestParts, State},
     http::request::Parts,
 };
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call, consistency},
+    shared::Server,
+    view::Names,
+};
 use scp_backend::{Consistency, probe::Recency};
 
 use crate::{
-    Server,
-    authorize::{Action, Scope},
-    call::{Answer, Call, consistency},
     city_status::{Audience, Reading, status},
     v1::{self, AGE_MS, CONSISTENCY},
     view,
@@ -67,6 +70,6 @@ fn any_logins(call: &Call) -> Vec<v1::Warning> {
     let is_own = |project| call.allowed(Action::VmRead, Scope::Project(project));
     let apps: Vec<_> =
         call.state.apps().filter(|app| sees_all || app.resource.project.is_some_and(is_own)).collect();
-    let names = if sees_all { call.names() } else { view::Names::Told };
+    let names = if sees_all { call.names() } else { Names::Told };
     view::app_logins::any_login_warnings(&call.state, &apps, names)
 }

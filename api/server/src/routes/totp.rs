@@ -3,6 +3,12 @@
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, valid},
+    totp,
+};
 use scp_model::{Command, Digest, Subject, command::SetTotp, tenancy::User};
 
 use super::{
@@ -11,11 +17,8 @@ use super::{
 };
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call},
-    invalid::{Invalid, valid},
-    texts, totp,
+    texts,
     v1::{self, Problem},
     view,
 };

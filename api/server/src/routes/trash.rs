@@ -3,6 +3,14 @@
 use std::collections::BTreeSet;
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::Invalid,
+    refusal::trash_holds_space,
+    shared::Server,
+    view::project_reference,
+};
 use scp_model::{
     Command, Kind, Level, ProjectId, Subject,
     command::{MoveToTrash, PurgeFromTrash, RestoreFromTrash, SetProtection, SetTrashRetention},
@@ -13,17 +21,11 @@ use scp_state::State;
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::{
-    Server,
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::Invalid,
     page::{ByProject, Filter, NoPhase},
     problem::{Code, shown},
-    refusal::trash_holds_space,
     texts,
     v1::{self, Problem},
-    view::project_reference,
 };
 
 pub(super) fn all() -> OpenApiRouter<Server> {
@@ -69,64 +71,58 @@ fn actions(subject: Subject) -> (Action, Action) {
     }
 }
 
-impl Call {
-    /// Makes the next commit protect the object that it creates, if the query requests that.
-    pub(super) fn protect_new(&mut self, query: v1::CreateQuery) {
-        self.protects = query.protected == Some(true);
+/// Makes the next commit protect the object that it creates, if the query requests that.
+pub(super) fn protect_new(call: &mut Call, query: v1::CreateQuery) {
+    call.protects = query.protected == Some(true);
+}
+
+/// Refuses the creation of an object for which only the trash has the space. Other rejections are left to the commit.
+pub(super) fn fits_beside_trash(call: &Call, creation: &Command) -> Result<(), Problem> {
+    let subject = scp_state::audit::subject_of(creation);
+    if call.state.trash().next().is_none() || call.state.name_of(subject).is_some() {
+        return Ok(());
     }
 
-    /// Refuses the creation of an object for which only the trash has the space. Other rejections are left to the commit.
-    pub(super) fn fits_beside_trash(&self, creation: &Command) -> Result<(), Problem> {
-        let subject = scp_state::audit::subject_of(creation);
-        if self.state.trash().next().is_none() || self.state.name_of(subject).is_some() {
-            return Ok(());
-        }
-
-        let mut after = State::clone(&self.state);
-        if after.rehearse(self.actor(), creation).is_ok() && after.is_blocked_by_trash(subject) {
-            return Err(trash_holds_space());
-        }
-
-        Ok(())
+    let mut after = State::clone(&call.state);
+    if after.rehearse(call.actor(), creation).is_ok() && after.is_blocked_by_trash(subject) {
+        return Err(trash_holds_space());
     }
 
-    fn sees_entry(&self, entry: &Resource) -> bool {
-        let (read, _) = actions(entry.trash_subject());
-        entry.project.is_some_and(|project| self.allowed(read, Scope::Project(project)))
-    }
+    Ok(())
+}
 
-    fn may_change(&self, subject: Subject) -> Result<(), Problem> {
-        self.may(actions(subject).1, self.state.project_of(subject).map_or(Scope::City, Scope::Project))
-    }
+fn sees_entry(call: &Call, entry: &Resource) -> bool {
+    let (read, _) = actions(entry.trash_subject());
+    entry.project.is_some_and(|project| call.allowed(read, Scope::Project(project)))
+}
 
-    /// Finds an entry by id or name, among those that the caller may see.
-    fn find_entry(&self, text: &str, query: &v1::TrashQuery) -> Result<&Resource, Problem> {
-        let project = query
-            .project
-            .as_deref()
-            .map(|text| self.find_project(text))
-            .transpose()?
-            .map(|project| project.id);
-        let candidates = self.state.trash().filter(|entry| {
-            project.is_none_or(|project| entry.project == Some(project))
-                && query.kind.as_deref().is_none_or(|kind| kind == entry.trash_subject().kind())
-                && self.sees_entry(entry)
-        });
+fn may_change(call: &Call, subject: Subject) -> Result<(), Problem> {
+    call.may(actions(subject).1, call.state.project_of(subject).map_or(Scope::City, Scope::Project))
+}
 
-        let is_meant = |resource: &&Resource| {
-            resource.trash_name().as_str() == text || resource.trash_subject().id() == text
-        };
-        let found: Vec<&Resource> = candidates.filter(is_meant).collect();
-        match found[..] {
-            [entry] => Ok(entry),
-            [] => Err(Problem::new(Code::NotFound, format!("there is no {} in the trash", shown(text)))
-                .remedy(scp_model::texts::see_what_there().colon(&"scpctl trash list"))),
-            [..] => Err(Problem::new(
-                Code::Ambiguous,
-                format!("{} entries of the trash are called {}", found.len(), shown(text)),
-            )
-            .remedy("Give the id of one instead of the name. See them: scpctl trash list")),
-        }
+/// Finds an entry by id or name, among those that the caller may see.
+fn find_entry<'a>(call: &'a Call, text: &str, query: &v1::TrashQuery) -> Result<&'a Resource, Problem> {
+    let project =
+        query.project.as_deref().map(|text| call.find_project(text)).transpose()?.map(|project| project.id);
+    let candidates = call.state.trash().filter(|entry| {
+        project.is_none_or(|project| entry.project == Some(project))
+            && query.kind.as_deref().is_none_or(|kind| kind == entry.trash_subject().kind())
+            && sees_entry(call, entry)
+    });
+
+    let is_meant = |resource: &&Resource| {
+        resource.trash_name().as_str() == text || resource.trash_subject().id() == text
+    };
+    let found: Vec<&Resource> = candidates.filter(is_meant).collect();
+    match found[..] {
+        [entry] => Ok(entry),
+        [] => Err(Problem::new(Code::NotFound, format!("there is no {} in the trash", shown(text)))
+            .remedy(scp_model::texts::see_what_there().colon(&"scpctl trash list"))),
+        [..] => Err(Problem::new(
+            Code::Ambiguous,
+            format!("{} entries of the trash are called {}", found.len(), shown(text)),
+        )
+        .remedy("Give the id of one instead of the name. See them: scpctl trash list")),
     }
 }
 
@@ -170,7 +166,7 @@ pub(crate) async fn list_trash(call: Call, Params(query): Params<v1::ListQuery>)
     let disks_of_vms: BTreeSet<_> =
         call.state.trash().flat_map(|entry| call.state.trashed_with(entry)).map(Resource::key).collect();
     let kept = call.state.trash().filter(|entry| !disks_of_vms.contains(&entry.key())).filter(|entry| {
-        filter.keeps(entry.trash_subject(), entry.trash_name(), entry.project) && call.sees_entry(entry)
+        filter.keeps(entry.trash_subject(), entry.trash_name(), entry.project) && sees_entry(&call, entry)
     });
 
     // The key includes the kind, because two kinds may have the same id.
@@ -186,7 +182,7 @@ pub(crate) async fn show_trash_entry(
     Path(entry): Path<String>,
     Params(query): Params<v1::TrashQuery>,
 ) -> Answer {
-    call.ok(&view(&call.state, call.find_entry(&entry, &query)?))
+    call.ok(&view(&call.state, find_entry(&call, &entry, &query)?))
 }
 
 pub(crate) async fn restore_trash_entry(
@@ -199,9 +195,9 @@ pub(crate) async fn restore_trash_entry(
         return call.no_content();
     }
 
-    let entry = call.find_entry(&entry, &query)?;
+    let entry = find_entry(&call, &entry, &query)?;
     let subject = entry.trash_subject();
-    call.may_change(subject)?;
+    may_change(&call, subject)?;
 
     let mut invalid = Invalid::default();
     let name = body.name.as_deref().and_then(|name| invalid.name("name", name));
@@ -242,8 +238,8 @@ pub(crate) async fn purge_trash_entry(
         return answer.and_then(|()| call.no_content());
     }
 
-    let subject = call.find_entry(&entry, &query)?.trash_subject();
-    call.may_change(subject)?;
+    let subject = find_entry(&call, &entry, &query)?.trash_subject();
+    may_change(&call, subject)?;
 
     let purge = PurgeFromTrash { subject, reason: PurgeReason::Requested, basis: None };
     call.commit(Command::PurgeFromTrash(purge)).await?;
@@ -272,7 +268,7 @@ pub(crate) async fn set_trash_settings(
 }
 
 async fn protect(mut call: Call, subject: Subject, body: v1::Protection) -> Answer {
-    call.may_change(subject)?;
+    may_change(&call, subject)?;
     call.commit(Command::SetProtection(SetProtection { subject, is_protected: body.protected })).await?;
     call.one(subject, &body)
 }

@@ -1,12 +1,14 @@
 //! Routes for the tunnels between nodes and their encryption.
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+};
 use scp_model::{Command, command::SetTunnelEncryption, network::tunnel::TunnelEncryption};
 
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call},
     v1::{self, Problem},
     view,
 };

@@ -4,12 +4,9 @@ use axum::{
     extract::{Path, Request},
     http::HeaderMap,
 };
+use scp_api_core::call::{Answer, Call};
 
-use crate::{
-    body::Params,
-    call::{Answer, Call},
-    v1,
-};
+use crate::{body::Params, v1};
 
 pub(crate) async fn show_upload(call: Call, Path(id): Path<String>, headers: HeaderMap) -> Answer {
     call.ok(&call.server.shared.resumable.status(&id, &headers)?)

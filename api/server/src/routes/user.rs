@@ -6,6 +6,12 @@ use std::{
 };
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    labels,
+};
 use scp_model::{
     Command, ProjectId, Subject, UserId,
     command::{CreateUser, DeleteUser, UpdateUser},
@@ -16,11 +22,7 @@ use scp_model::{
 use super::access::check_password;
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::{Invalid, Unusable, valid},
-    labels,
     page::{ByProject, Filter, NoPhase},
     providers, texts,
     v1::{self, PASSWORD_BYTES_MAX, Problem},

@@ -5,6 +5,10 @@ mod export;
 use axum::extract::Path;
 use bytes::Bytes;
 use futures::stream;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+};
 use scp_backend::{
     ClusterError,
     requests::{AskPartnerVault, SLOW, UseHostedVault},
@@ -19,9 +23,7 @@ use scp_model::{
 use self::export::Export;
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
     texts,
     v1::{self, Problem},
     view::vaults as view,

@@ -1,6 +1,13 @@
 //! Virtual machines.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable},
+    labels,
+    view::Names,
+};
 use scp_backend::{
     node_of,
     requests::{GetVmStats, QUICK},
@@ -11,17 +18,14 @@ use scp_model::{
     unit::sandbox::Power,
     vm::Vm,
 };
+use scp_operations::admission::{
+    hardware,
+    vm::{creation, starts_with},
+};
 
+use super::trash::{fits_beside_trash, protect_new};
 use crate::{
-    admission::{
-        hardware,
-        vm::{creation, starts_with},
-    },
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::{Invalid, Unusable},
-    labels,
     page::{ByProject, Filter},
     v1, view,
 };
@@ -58,9 +62,9 @@ pub(crate) async fn create(
     let command = creation(&mut call, body)?;
     let id = command.id;
 
-    call.protect_new(query);
+    protect_new(&mut call, query);
     let command = Command::CreateVm(Box::new(command));
-    call.fits_beside_trash(&command)?;
+    fits_beside_trash(&call, &command)?;
     call.commit(command).await?;
 
     call.created_one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
@@ -143,9 +147,9 @@ pub(crate) async fn explain(
 ) -> Answer {
     let vm: &Vm = call.find(Action::VmExplain, &vm, query.project.as_deref())?;
     let names = if call.allowed(Action::VmRead, Scope::Project(vm.spec.project)) {
-        view::Names::Told
+        Names::Told
     } else {
-        view::Names::Withheld
+        Names::Withheld
     };
 
     let explanation = call.cluster().explain(&call.state, vm.id).await?;

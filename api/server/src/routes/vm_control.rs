@@ -1,6 +1,11 @@
 //! Actions on VMs: pause, hard reboot, lock, rebuild, and resize with confirmation.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+};
 use scp_model::{
     Command, Resources, Subject, VmId,
     command::{ControlVm, VmSize},
@@ -11,19 +16,12 @@ use scp_model::{
         flavor::Flavor,
     },
 };
+use scp_operations::admission::{network::rules, resource::Look, vm::starts_with};
 use scp_state::State;
 
-use super::{
-    former_contents::{self, Replaced},
-    resource::Look,
-};
-pub use crate::admission::vm::password_hash;
+use super::former_contents::{self, Replaced};
 use crate::{
-    admission::{network::rules, vm::starts_with},
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::{Invalid, Unusable, valid},
     v1::{self, Problem, VmActionKind},
     view,
 };

@@ -1,6 +1,14 @@
-//! Routes that read an OVF descriptor, and that plan and start the [import of a VM](crate::operations::kinds::vm::import).
+//! Routes that read an OVF descriptor, and that plan and start the [import of a VM](scp_operations::kinds::vm::import).
 
 use data_encoding::BASE64;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call, derived},
+    invalid::{Invalid, Unusable, valid},
+    reader::jobs::{DIGEST_MISMATCH, Job},
+    upload::upload_place,
+};
+use scp_backend::internal;
 use scp_formats::ovf::descriptor;
 use scp_model::{
     Command, ImageId, Kind, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
@@ -9,22 +17,17 @@ use scp_model::{
     operation::{SnapshotVm, Workflow},
     vm::Vm,
 };
+use scp_operations::{
+    Prefer, Steps,
+    admission::{may_snapshot, vm::creation},
+    files,
+    kinds::vm::import::{CloneSource, Import, NewVolume, VmImportSteps, release_images},
+    workflow,
+};
 use scp_state::apply::root_volume_id;
 
 use crate::{
-    admission::{may_snapshot, vm::creation},
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call, derived},
-    errors::internal,
-    invalid::{Invalid, Unusable, valid},
-    operations::{
-        self, Prefer, Steps, files,
-        kinds::vm::import::{CloneSource, Import, NewVolume, VmImportSteps, release_images},
-        workflow,
-    },
-    reader::jobs::{DIGEST_MISMATCH, Job},
-    upload::upload_place,
     v1::{self, IMPORT_NAME_BYTES_MAX, Problem},
     view,
 };
@@ -85,11 +88,11 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
     }
 
     if call.state.operations.get(operation).is_some() {
-        if let Some(accepted) = operations::join(&mut call, operation, prefer).await? {
+        if let Some(accepted) = scp_operations::join(&mut call, operation, prefer).await? {
             return Ok(accepted);
         }
         let sealed = &call.made(call.state.operations.get(operation))?.report;
-        let report: v1::OperationReport = operations::codes::open(call.cluster(), Some(project), sealed)?;
+        let report: v1::OperationReport = scp_operations::codes::open(call.cluster(), Some(project), sealed)?;
         notes = serde_json::from_value(report.result["notes"].clone()).unwrap_or_default();
     }
 

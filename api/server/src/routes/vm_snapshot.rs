@@ -1,12 +1,20 @@
 //! Routes for the snapshots of VMs.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+};
 use scp_model::{
     Command, Name, OperationId, Subject, VmId,
     command::{DeleteImage, RevertVm},
     image::Image,
     operation::{SnapshotVm, Work},
     vm::{Vm, snapshot::SnapshotPart},
+};
+use scp_operations::{
+    Prefer,
+    admission::{image::action_for, may_snapshot},
 };
 use scp_state::State;
 
@@ -15,11 +23,7 @@ use super::{
     resource::backup,
 };
 use crate::{
-    admission::{image::action_for, may_snapshot},
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    operations::{self, Prefer},
     v1::{self, Problem},
     view::backup_catalog::consistency,
 };
@@ -82,7 +86,7 @@ pub(crate) async fn create_vm_snapshot(
                 body.backup.map(|backup| backup::resolve(&call, &backup, Some(&project.to_string())));
             let work =
                 Work::SnapshotVm(SnapshotVm { vm, project, name: name.clone(), backup: backup.transpose()? });
-            if let Some(accepted) = operations::perform(&mut call, id, work, prefer).await? {
+            if let Some(accepted) = scp_operations::perform(&mut call, id, work, prefer).await? {
                 return Ok(accepted);
             }
         }

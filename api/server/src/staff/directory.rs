@@ -10,6 +10,11 @@ use ring::{
     aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     hmac,
 };
+use scp_api_core::{
+    attempts::{StaffMember, typed_name},
+    shared::Server,
+    throttle::login_failed,
+};
 use scp_model::{
     Kind, Level, Name, Text,
     site::staff::{Login, Methods, Person, Redirect, Refusal},
@@ -17,15 +22,13 @@ use scp_model::{
 use scp_state::State;
 
 use crate::{
-    Code, Server,
-    attempts::{StaffMember, typed_name},
+    Code,
     providers::{
         self, Account, Checked, Claimant, Opened,
         ldap::Connection,
         oidc::{self, Issuer},
     },
     texts,
-    throttle::login_failed,
     v1::Problem,
 };
 
@@ -129,7 +132,7 @@ pub(super) fn methods(state: &State) -> Methods {
     Methods {
         has_password: !providers::ldap_names(state).is_empty(),
         providers: providers::oidc_names(state),
-        offered_secret: super::second_factor::is_required(state).then(crate::totp::new_secret),
+        offered_secret: super::second_factor::is_required(state).then(scp_api_core::totp::new_secret),
     }
 }
 

@@ -12,6 +12,10 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use scp_api_core::{
+    attempts::{self, StaffMember},
+    shared::Server,
+};
 use scp_backend::Consistency;
 use scp_model::{
     Name, Timestamp,
@@ -21,8 +25,7 @@ use scp_state::State;
 
 use self::pass::Claims;
 use crate::{
-    Code, Server,
-    attempts::{self, StaffMember},
+    Code,
     providers::{Opened, ldap::Connection, oidc::Issuer, users::disabled},
     v1::Problem,
 };

@@ -8,6 +8,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
+use scp_api_core::shared::Server;
 use scp_model::{
     Actor, Level, UserId,
     site::staff::Person,
@@ -21,7 +22,6 @@ use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};
 use uuid::Uuid;
 
 use crate::{
-    Server,
     providers::{self, Opened, ldap::Connection, users},
     v1::Problem,
 };

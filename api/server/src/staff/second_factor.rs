@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 
+use scp_api_core::{shared::Server, totp};
 use scp_model::{
     Actor, Command, Level, Proposal, RequestId,
     command::SetTotp,
@@ -14,7 +15,7 @@ use scp_model::{
 use scp_state::State;
 use uuid::Uuid;
 
-use crate::{Code, Server, providers, routes::access::freshest, totp, v1::Problem};
+use crate::{Code, providers, routes::access::freshest, v1::Problem};
 
 /// Below level 5, staff have no users, and a router may be unable to ask for a code.
 pub(super) fn is_required(state: &State) -> bool {

@@ -143,9 +143,7 @@ scp_model::catalogue! {
     output_tsig_keygen_or_hmac() = "is the output of tsig-keygen, or hmac-sha256:NAME:SECRET";
     needed_with_dns_server() = "is needed with a DNS server";
 
-    upload_again() = "Upload it again";
     archive_has_at_most_bytes(staged_bytes_max) = "an archive has at most {staged_bytes_max} bytes";
-    push_from_your_computer() = "Push it from your computer";
     package_not_staged(value) = "the package {value} is not staged";
     package_waits_for_hour_for() = "a package waits for an hour, for the user who uploaded it";
 
@@ -162,7 +160,6 @@ scp_model::catalogue! {
     file_not_certificate_or_key() = "a file is not a certificate or key in PEM, DER or PFX: convert a .p7b file with `openssl pkcs7 -inform der -print_certs -in FILE`, and an encrypted key with `openssl pkey -in FILE`";
 
     replica_does_not_follow_yet(node) = "the replica on {node} does not follow yet";
-    city_has_no_further_server() = "the city has no further server";
     database_has_no_primary_at(name) = "database {name} has no primary at the moment";
 
     password_user_in_wrong(user, name) = "the password of user {user} in {name} is wrong";
@@ -203,4 +200,7 @@ scp_model::catalogue! {
     not_mail_address() = "is not a mail address";
     current_password_wrong() = "the current password is wrong";
     needed_change_your_own() = "is needed to change your own";
+
+    there_no_answer_within_s(value) = "there was no answer within {value} s";
+    change_may_have_happened_repeat() = "A change may have happened: repeat it with the same Idempotency-Key";
 }

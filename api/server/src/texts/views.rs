@@ -27,9 +27,6 @@ scp_model::catalogue! {
     move_databases_away_first() = "Move its databases away first";
     move_applications_away_first() = "Move its applications away first";
 
-    operation_cancelled() = "the operation was cancelled";
-    see_by_whom() = "See by whom";
-
     event_in_trash_until(subject, time) = "{subject} is in the trash until {time}";
     event_restored_from_trash(subject) = "{subject} was restored from the trash";
     event_purged_from_trash_name(subject, what, name) = "{subject} was purged from the trash {what}; its name was {name}";

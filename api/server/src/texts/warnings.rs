@@ -1,24 +1,6 @@
 //! Warnings, their remedies, and the notes of the status.
 
 scp_model::catalogue! {
-    server_reaches_no_other_server() = "its server reaches no other server, and may be cut off from clients";
-
-    guest_off_or_paused_because() = "its guest is off, or paused because of a disk error";
-    guest_booting() = "its guest is booting";
-    returned_no_result(value) = "{value} returned no result";
-    file_system_being_enlarged() = "its file system is being enlarged";
-
-    takes_no_writes_now() = "it takes no writes at the moment";
-    first_release_being_deployed() = "its first release is being deployed";
-    no_server_has_router_address(floating) = "no server has the router's address {floating}";
-    lost_with_servers() = "it was lost with its servers";
-    has_no_primary() = "it has no primary";
-    being_restored() = "it is being restored";
-    has_no_server() = "it has no server";
-    volume_not_open(volume) = "its volume {volume} is not open";
-    disks_being_restored() = "its disks are being restored";
-    upgrade_to(what, what2) = "its upgrade to {what} is {what2}";
-
     owner_gives_program_new_token() = "Its owner gives the program a new token, then";
     api_token_in_use_expires(name, end) = "API token {name} is in use, and expires at {end}";
     server_waits_for_administrator_approval(node) = "server {node} waits for an administrator's approval to join";
@@ -33,10 +15,6 @@ scp_model::catalogue! {
     remove_paused_alert() = "Remove it, and add it again if it is still needed";
 
     gets_no_security_updates_any(root) = "{root} gets no security updates any more";
-    release_failed(number, why) = "release {number} failed: {why}";
-    instance_did_not_start(detail) = "an instance did not start: {detail}";
-    release_waits_for_build(number, root) = "release {number} waits until the city has built {root}";
-    unhealthy(value, why) = "{value} is unhealthy: {why}";
 
     login_as_to_database(user, name) = "a login as {user} to the database {name}";
     login_as_user(user) = "a login as {user}";
@@ -50,7 +28,6 @@ scp_model::catalogue! {
 
     see_or_replace() = "See it, or replace it";
     see_routes_certificates() = "See the routes' certificates";
-    replace() = "Replace it";
     order_again() = "Order it again";
     upload_new_one() = "Upload a new one";
     app_has_healthy_instances(name, healthy, wanted) = "app {name} has {healthy} of {wanted} healthy instances";
@@ -115,8 +92,6 @@ scp_model::catalogue! {
 
     database_lost_with_servers_had(database) = "database {database} was lost with the servers that had it";
     restore_from_partner_city_vault() = "Restore it from a partner city's vault (scpctl backup vault list), or import a dump into a new database. Deleting it also discards its users, settings and backups";
-    see_members() = "See its members";
-    see_log() = "See its log";
     database_replica_on_s_behind(name, server, value) = "database {name}: the replica on {server} is {value} s behind";
     database_lacks_transactions(name) = "database {name} lacks transactions of the last week that a returned server had";
     database_ran_out_memory_on(name, server, kills) = "database {name} ran out of memory on {server} within the last hour ({kills} in total)";
@@ -276,10 +251,8 @@ scp_model::catalogue! {
     check_cable_switch_port_vlans(next) = "Check the cable, the switch port and its VLANs. {next}";
 
     could_not_be_checked(what, detail) = "{what} could not be checked: {detail}";
-    finish_upgrade_see_each_server() = "Finish the upgrade. See each server's release";
     fix_any_warning_about_their() = "Fix any warning about their servers, then check again";
     share_uses_inodes_one_for(name, percent) = "share {name} uses {percent} % of its inodes (one for each file)";
-    enlarge() = "Enlarge it";
 
     disks_vms_on_server_only() = "disks of VMs are on this server only, until another one joins";
 
@@ -313,25 +286,6 @@ scp_model::catalogue! {
     backups_were_on_server_removed(city) = "the backups of {city} were on a server that was removed";
     inform_city_start_new_vault() = "Inform that city, and start a new vault";
     these_projects_no_longer_backed(partner, projects) = "these projects are no longer backed up in {partner}: {projects}";
-
-    wait_continues_by_itself() = "Wait: it continues by itself. See its progress";
-    start_or_wait_for_failover(node) = "Start {node}, or wait for the failover";
-    let_firewalls_admit(port) = "Let the firewalls admit visitors and the other servers to TCP port {port}. See a server's rules on it";
-    check_links_between_servers() = "Check the links and firewalls between the servers, also for TCP. See the server";
-    administrator_connects_one() = "An administrator connects one";
-    end_maintenance_in_application() = "End the maintenance in the application itself. See its log";
-    see_replicas() = "See its replicas";
-    fix_any_warning_about_disks() = "Fix any warning about disks and servers; a waiting guest then continues. See the VM";
-    database_allow_more() = "To allow more";
-    database_end_connections() = "To end them";
-    database_set_password_back() = "To set it back";
-    database_enable_user() = "To enable it";
-    database_remove_limit() = "To remove the limit";
-    database_see_backups_reach() = "See how far its backups reach";
-    database_open_inner() = "To open it again";
-    database_allow_writes() = "To allow writes again";
-
-    for_reason_owner_administrators_see() = "for a reason that its owner and administrators see";
 
     see_what_where() = "See what is where";
     voters_have_no_quorum() = "the voters have no quorum";

@@ -1,15 +1,13 @@
 //! Warnings about expiring tokens, servers that wait to join, and about networks that overlap the servers' or an external one; and the events
 //! of the two-person rule.
 
+use scp_api_core::view::Names;
 use scp_model::{
     Kind, Text, compliance::approval::ApprovalEvent, message::english_or, network::spec::Subnet,
 };
 use scp_state::State;
 
-use super::{
-    Names,
-    warnings::{WARNINGS_EACH, Warnings},
-};
+use super::warnings::{WARNINGS_EACH, Warnings};
 use crate::{texts, v1};
 
 /// Warns of long-lived tokens that are about to expire, because people forget them. Short-lived tokens are

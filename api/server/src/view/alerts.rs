@@ -1,10 +1,11 @@
 //! Warnings about alert addresses that receive nothing.
 
+use scp_api_core::view::{Names, project_reference};
 use scp_backend::Contact;
 use scp_model::{Kind, ResourceKey, message};
 use scp_state::State;
 
-use super::{Names, project_reference, status::Seen, warnings::Warnings};
+use super::{status::Seen, warnings::Warnings};
 use crate::texts;
 
 pub(super) fn warn(state: &State, seen: &Seen, names: Names, out: &mut Warnings) {

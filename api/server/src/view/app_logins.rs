@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::view::Names;
 use scp_model::{Kind, Level, Timestamp, app::logins::UnknownAttempt, texts as terms};
 use scp_state::{State, apps::AppRecord};
 
-use super::{Names, app::reference};
+use super::app::reference;
 use crate::{texts, v1};
 
 /// How long a refused login is shown.

@@ -2,6 +2,12 @@
 
 use std::fmt::Display;
 
+use scp_api_core::view::{
+    Names,
+    app::{degraded, healthy, why_unavailable},
+    node_reference,
+    verdict::certificate_replacement,
+};
 use scp_model::{
     Text, Timestamp,
     app::status::AppEvent,
@@ -12,13 +18,7 @@ use scp_model::{
 use scp_state::{State, apps::AppRecord};
 use serde_json::{Value, json};
 
-use super::{
-    Names,
-    app::{degraded, healthy, why_unavailable},
-    node_reference,
-    verdict::certificate_replacement,
-    warnings::{WARNINGS_EACH, Warnings},
-};
+use super::warnings::{WARNINGS_EACH, Warnings};
 use crate::{texts, v1};
 
 /// Time within which a service is expected to recover. Replacing an instance takes seconds.

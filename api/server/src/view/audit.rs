@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use scp_api_core::view::project_reference;
 use scp_backend::{
     ClusterError, ServiceHealth,
     audit::{self, AuditEntry},
@@ -13,9 +14,10 @@ use scp_model::{
     command::{Access, Attempt, AuditConflict, RecordAccess, RecordAttempt},
     unit::sandbox::Power,
 };
+use scp_operations::view as operation_view;
 use scp_state::State;
 
-use super::{audit_changes::changes, project_reference, warnings::Warnings};
+use super::{audit_changes::changes, warnings::Warnings};
 use crate::{
     texts,
     v1::{self, AuditOutcome},
@@ -316,7 +318,7 @@ fn verb(command: &Command) -> &'static str {
             }
         }
         Command::StepDatabase(it) => super::databases::step_verb(&it.step),
-        Command::ChangeOperation(it) => super::operation::verb(&it.change),
+        Command::ChangeOperation(it) => operation_view::verb(&it.change),
         Command::SetDormant(it) => {
             if it.is_dormant {
                 "stop engines of"

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::view::project_reference;
 use scp_model::{
     Command, ProjectId,
     app::settings::AppSettings,
@@ -16,7 +17,6 @@ use scp_state::{
 use serde::Serialize;
 use serde_json::Value;
 
-use super::project_reference;
 use crate::v1;
 
 /// Maximum number of changes listed for one entry. Further ones are only counted.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::view::{Names, node_reference, project_reference};
 use scp_model::{
     Name, Subject, Text, Timestamp,
     backup::{
@@ -14,16 +15,14 @@ use scp_model::{
     message::{self, Message},
     texts as terms,
 };
+use scp_operations::texts as operation_texts;
 use scp_state::{
     State,
     backup_targets::{ItemStanding, Repository},
     titled,
 };
 
-use super::{
-    Names, node_reference, project_reference,
-    warnings::{WARNINGS_EACH, Warnings, named},
-};
+use super::warnings::{WARNINGS_EACH, Warnings, named};
 use crate::{health::duration_ms, texts, v1};
 
 /// How long the servers get to reach a newly added target, as in a rebuilt city, before a warning is raised.
@@ -228,7 +227,7 @@ impl TargetView<'_> {
 
     fn warn(&self, out: &mut Warnings) {
         let name = self.name;
-        let show = texts::see_state().colon(&format!("scpctl backup target show {name}"));
+        let show = operation_texts::see_state().colon(&format!("scpctl backup target show {name}"));
         let again = texts::fix_then().colon(&format!("scpctl backup target run {name} --wait"));
 
         if self.state.backups.lineage.recovery.is_none()

@@ -1,9 +1,9 @@
 //! Warnings about volumes with missing backups, and about schedules with an old key.
 
+use scp_api_core::view::Names;
 use scp_model::{backup::schedule::BackupSchedule, message};
 use scp_state::State;
 
-use super::Names;
 use super::warnings::{WARNINGS_EACH, Warnings};
 use crate::texts;
 

@@ -1,5 +1,6 @@
 //! Warnings about nodes that count as up but do not respond, do not follow the leader, or fail at their work.
 
+use scp_api_core::view::Names;
 use scp_backend::{Contact, ServiceHealth, Standing, UNLOCK_SERVICE};
 use scp_model::{
     Kind, ProjectId, ResourceKey, Timestamp, Unit,
@@ -11,7 +12,6 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
-    Names,
     status::{Quorum, Seen},
     warnings::{Noun, WARNINGS_EACH, Warnings, may_be_off, plural},
 };

@@ -1,5 +1,6 @@
 //! Warnings about databases that are lost, need help, lag or run out of memory.
 
+use scp_api_core::{texts as core_texts, view::Names};
 use scp_model::{
     database::{Aside, Database, DatabaseStatus},
     resource::Resource,
@@ -7,7 +8,6 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::Names;
 use super::warnings::{Noun, WARNINGS_EACH, Warnings, plural};
 use crate::texts;
 
@@ -34,7 +34,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         let primary = status.primary.and_then(|primary| Some((primary, status.members.get(&primary)?)));
         if let Some(message) = primary.and_then(|(_, member)| member.message.as_ref()) {
             let name = names.of(&resource.name, resource.id);
-            let remedy = texts::see_members().colon(&format!("scpctl db show {name}"));
+            let remedy = core_texts::see_members().colon(&format!("scpctl db show {name}"));
             let message = terms::named_database(&name).colon(&names.words(message));
             out.add("database_needs_help", message, remedy).about(resource.id).of_project(resource.project);
         }
@@ -77,7 +77,7 @@ fn warn_of_members(
         let Some(node) = state.nodes.get(id).filter(|node| node.is_up()) else { continue };
         let server = &node.profile.name;
         let health = &member.health;
-        let remedy = texts::see_log().colon(&format!("scpctl db logs {name} --server {server}"));
+        let remedy = core_texts::see_log().colon(&format!("scpctl db logs {name} --server {server}"));
         let about = format!("{}:{id}", resource.id);
         if health.lag_s > LAG_S_MAX {
             let message = texts::database_replica_on_s_behind(&name, &server, &health.lag_s);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::view::{Names, node_reference};
 use scp_backend::{LiveNode, full_disks::percent_full};
 use scp_model::{
     DiskId, Kind, NodeId, Text, message,
@@ -13,7 +14,6 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
-    node_reference,
     status::Seen,
     warnings::{Noun, WARNINGS_EACH, Warnings, named, plural},
 };
@@ -53,7 +53,7 @@ fn system_disks(state: &State, seen: &Seen, out: &mut Warnings) {
         };
 
         if seen.nodes_shown()
-            && matches!(seen.names, super::Names::Told)
+            && matches!(seen.names, Names::Told)
             && let Some(users) = super::files::largest_users(state, node.id)
         {
             remedy = users.then(&remedy);

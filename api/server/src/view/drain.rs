@@ -2,6 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::{
+    probes::Checked,
+    view::{Names, verdict},
+};
 use scp_model::{
     EventKind, Kind, NodeId, ResourceKey, Subject, Text, Timestamp, Unit,
     health::impact::{Cause, Departure, Effect, Impact, Pause, Remedy},
@@ -13,11 +17,10 @@ use scp_model::{
 use scp_state::{Hold, State};
 
 use super::{
-    Names,
     impact::{affected, command_line, project, title, with_project},
     warnings::named,
 };
-use crate::{probes::Checked, texts, v1};
+use crate::{texts, v1};
 
 /// Maximum number of commands in the remedy of a refused removal.
 const COMMANDS_MAX: usize = 10;
@@ -141,7 +144,7 @@ pub(crate) fn moved_services(state: &State, node: NodeId) -> BTreeSet<String> {
 
 /// The services that do not answer. One that answers with some fault, such as an expired certificate, has arrived.
 pub(crate) fn unanswered(mut services: Vec<Checked>, names: Names) -> Vec<v1::ServiceProblem> {
-    services.retain(|checked| super::verdict::result(&checked.service, &checked.verdict, names).is_awaited());
+    services.retain(|checked| verdict::result(&checked.service, &checked.verdict, names).is_awaited());
     super::services::summary(&services, names).problems
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use scp_api_core::view::node_reference;
 use scp_backend::{Contact, KeyStanding, Standing, UNLOCK_SERVICE};
 use scp_model::{
     Kind, NodeId, ResourceId, Text,
@@ -13,7 +14,6 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
-    node_reference,
     status::Seen,
     warnings::{Warnings, named},
 };

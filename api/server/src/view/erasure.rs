@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use scp_api_core::view::node_reference;
 use scp_model::{
     NodeId, ProjectId, Timestamp, Unit,
     backup::schedule::BackupSchedule,
@@ -20,7 +21,6 @@ use scp_model::{
 use scp_state::{State, audit::RETENTION_MS};
 
 use super::{
-    node_reference,
     residency::APP_LOGS,
     warnings::{WARNINGS_EACH, Warnings},
 };

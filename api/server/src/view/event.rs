@@ -1,5 +1,6 @@
 //! API view of an event: a keyword, a sentence and details.
 
+use scp_api_core::view::node_reference;
 use scp_model::{
     Actor, Event, EventKind, NodeId, Subject, Text,
     compliance::approval::ApprovalEvent,
@@ -12,7 +13,7 @@ use scp_model::{
 use scp_state::State;
 use serde_json::{Map, Value, json};
 
-use super::{app_notices, node_reference, trash, vm_phase};
+use super::{app_notices, trash, vm_phase};
 use crate::{texts, v1};
 
 pub(crate) fn event(state: &State, event: &Event) -> v1::Event {

@@ -4,10 +4,10 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use scp_host::space::COPIES;
 use scp_model::{ImageId, NodeId, ProjectId, Text, image::Image};
+use scp_operations::files::{NAME, STAGED_NAME};
 use scp_state::State;
 
 use crate::{
-    operations::files::{NAME, STAGED_NAME},
     texts,
     v1::{StoredFile, StoredFileKind},
 };

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use scp_api_core::view::{Names, node_reference};
 use scp_model::{
     Kind, ResourceId, ResourceKey, Subject, Text,
     health::impact::{Cause, Effect, Impact, Pause, Remedy},
@@ -9,7 +10,6 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{Names, node_reference};
 use crate::v1::{self, EffectCause, ServiceEffect};
 
 /// The affected services: first those that stop, and the causes before their consequences.

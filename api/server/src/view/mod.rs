@@ -27,7 +27,6 @@ mod hardware;
 mod impact;
 mod maintenance;
 mod node;
-pub(crate) mod operation;
 mod outside;
 mod providers;
 mod redundancy;
@@ -44,19 +43,16 @@ pub(crate) mod theft;
 mod trash;
 pub mod tunnels;
 pub(crate) mod vaults;
-pub(crate) mod verdict;
 mod vm;
 mod vm_control;
 mod warnings;
 
-use std::collections::BTreeMap;
-
-use scp_model::{NodeId, ProjectId, Subject};
+use scp_model::Subject;
 use scp_state::State;
 
 pub use self::{app::router_addresses, storage::device, tenancy::grants};
 pub(crate) use self::{
-    app::{app, app_settings, app_settings_at, last_app, staff_only, task, why_unavailable},
+    app::{app, app_settings, app_settings_at, last_app, staff_only, task},
     app_service::{app_services, instance_of_services},
     event::event,
     federation::countries_in,
@@ -70,7 +66,7 @@ pub(crate) use self::{
     tenancy::{
         api_token, department, flavor, image, image_phase, keypair, project, project_role, quota_usage, user,
     },
-    vm::{Names, explanation, stats, verdicts, vm, vm_phase},
+    vm::{explanation, stats, verdicts, vm, vm_phase},
 };
 use crate::v1;
 
@@ -82,17 +78,6 @@ pub(crate) fn overcommit(from: scp_model::units::Overcommit) -> v1::Overcommit {
 pub(crate) fn resources(from: scp_model::Resources) -> v1::Resources {
     let scp_model::Resources { vcpus, memory_mib, disk_mib } = from;
     v1::Resources { vcpus, memory_mib, disk_mib }
-}
-
-/// A reference to a node, with its current name, or with its id if the node was removed.
-pub(crate) fn node_reference(state: &State, id: NodeId) -> v1::Reference {
-    let name = state.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.profile.name.to_string());
-    v1::Reference { id: id.to_string(), name }
-}
-
-pub(crate) fn labels_of(state: &State, subject: Subject) -> BTreeMap<String, String> {
-    let labels = state.tenancy.labels.get(&subject).into_iter().flat_map(|labels| labels.iter());
-    labels.map(|(key, value)| (key.to_string(), value.to_string())).collect()
 }
 
 pub(crate) fn annotations_of(state: &State, subject: Subject) -> Option<v1::Annotations> {
@@ -111,10 +96,4 @@ pub(crate) fn annotations_of(state: &State, subject: Subject) -> Option<v1::Anno
         creator: annotations.creator.map(user),
         changed_at: Some(annotations.changed_at.into()),
     })
-}
-
-pub(crate) fn project_reference(state: &State, id: ProjectId) -> v1::Reference {
-    let name =
-        state.tenancy.projects.get(&id).map_or_else(|| id.to_string(), |project| project.name.to_string());
-    v1::Reference { id: id.to_string(), name }
 }

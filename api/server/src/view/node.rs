@@ -1,5 +1,6 @@
 //! Nodes and join tokens.
 
+use scp_api_core::view::{Names, labels_of};
 use scp_backend::{Agreement, LiveNode};
 use scp_model::{
     NodeId, Resources, Subject,
@@ -9,7 +10,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{Names, added_disk, labels_of, overcommit, resources};
+use super::{added_disk, overcommit, resources};
 use crate::v1;
 
 pub(crate) fn phase(node: &Node) -> v1::NodePhase {

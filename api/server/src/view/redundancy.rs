@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use scp_api_core::view::node_reference;
 use scp_model::{
     NodeId, ProjectId, Subject, Text,
     database::{Database, DatabaseStatus, MemberPhase},
@@ -19,7 +20,6 @@ use scp_state::State;
 
 use super::{
     impact::{command_line, title, why_it_stops},
-    node_reference,
     status::Seen,
     warnings::{Noun, Warnings, named, plural},
 };

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use scp_api_core::view::{node_reference, project_reference};
 use scp_model::{
     Country, Kind, NodeId, ProjectId, ResourceId, Subject, Timestamp, Unit,
     compliance::{
@@ -12,7 +13,6 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{node_reference, project_reference};
 use crate::{health::count, texts, v1};
 
 /// The `kind` of the data location entries for the logs of applications and load balancers. The state has no

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::view::Names;
 use scp_model::{
     Text, Timestamp,
     app::{Runtime, status::ReleasePhase},
@@ -18,7 +19,6 @@ use scp_model::{
 use scp_state::{State, apps::AppRecord, roots::UpdateObstacle};
 
 use super::{
-    Names,
     status::Seen,
     warnings::{WARNINGS_EACH, Warnings, named},
 };

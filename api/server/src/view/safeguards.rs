@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::probes::{Outcomes, plan};
 use scp_backend::probe::{FolderPlace, Outcome};
 use scp_model::{
     Kind, ProjectId, ResourceId, Subject, Text, Timestamp,
@@ -14,10 +15,7 @@ use super::{
     status::Seen,
     warnings::{Noun, named, plural},
 };
-use crate::{
-    probes::{Outcomes, plan},
-    texts,
-};
+use crate::texts;
 
 /// The volumes, shares and databases that would be lost with the city's servers.
 pub(crate) fn without_outside_backup(

@@ -2,21 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use scp_api_core::{
+    probes::{Checked, Service},
+    texts as core_texts,
+    view::{Names, verdict},
+};
 use scp_backend::probe::ShareUsage;
 use scp_model::{
     Text, texts as terms,
     verdict::{Concern, ServiceKind, ServiceState},
 };
 
-use super::{
-    Names, verdict,
-    warnings::{Noun, WARNINGS_EACH, Warnings, named, plural},
-};
-use crate::{
-    health::ServiceFacts,
-    probes::{Checked, Service},
-    texts, v1,
-};
+use super::warnings::{Noun, WARNINGS_EACH, Warnings, named, plural};
+use crate::{health::ServiceFacts, texts, v1};
 
 /// Maximum number of problems listed, which bounds the size of the status when a large city fails.
 const PROBLEMS_MAX: usize = 100;
@@ -114,7 +112,7 @@ pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
         let list: Vec<Text> = unchecked.iter().map(describe).collect();
         let message = texts::could_not_be_checked(&plural(list.len() as u64, Noun::Service), &named(&list));
         let remedy = match unchecked.iter().all(|checked| checked.result.needs_upgrade) {
-            true => texts::finish_upgrade_see_each_server().colon(&"scpctl node list"),
+            true => core_texts::finish_upgrade_see_each_server().colon(&"scpctl node list"),
             false => texts::fix_any_warning_about_their().colon(&"scpctl status"),
         };
         out.add("services_unchecked", message, remedy);
@@ -184,7 +182,7 @@ fn warn_of_usage(share: &Service, usage: &ShareUsage, names: Names, out: &mut Wa
         false => terms::share_uses_space(&name, &space),
     };
 
-    let remedy =
-        texts::enlarge().colon(&format!("scpctl share resize {id} {}MiB", 2 * (usage.volume_bytes >> 20)));
+    let remedy = core_texts::enlarge()
+        .colon(&format!("scpctl share resize {id} {}MiB", 2 * (usage.volume_bytes >> 20)));
     out.add("share_fills_up", message, remedy).about(id).of_project(share.project);
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use scp_api_core::{probes::Checked, view::Names};
 use scp_backend::{Agreement, Contact, LiveNode, ServerCopy};
 use scp_model::{
     Kind, NodeId, ProjectId, ResourceKey, Resources, Text, Timestamp,
@@ -13,12 +14,11 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
-    Names, access, node, overcommit, redundancy, resources, safeguards, services,
+    access, node, overcommit, redundancy, resources, safeguards, services,
     warnings::{Warnings, own_warnings, warnings},
 };
 use crate::{
     health::{self, Facts, NodeFacts},
-    probes::Checked,
     texts, v1,
 };
 

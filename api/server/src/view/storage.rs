@@ -1,5 +1,6 @@
 //! API views of volume disks: their contents, and what they are waiting for.
 
+use scp_api_core::view::{Names, node_reference};
 use scp_backend::LiveNode;
 use scp_model::{
     DiskId, Kind, NodeId, ResourceId, ResourceKey, Text, Unit,
@@ -11,7 +12,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{Names, node_reference, server_health::disk_warning};
+use super::server_health::disk_warning;
 use crate::{texts, v1};
 
 /// Maximum number of replicas that are listed individually.

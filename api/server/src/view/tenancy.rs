@@ -1,5 +1,6 @@
 //! API views of departments, projects, users, keypairs, images and flavors.
 
+use scp_api_core::view::{labels_of, node_reference, project_reference};
 use scp_model::{
     Kind, Subject,
     compliance::holding::Holding,
@@ -10,7 +11,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{annotations_of, labels_of, node_reference, project_reference, resources};
+use super::{annotations_of, resources};
 use crate::{ssh_keys::fingerprint, v1};
 
 pub(crate) fn department(state: &State, department: &Department) -> v1::Department {

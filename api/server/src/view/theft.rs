@@ -1,5 +1,6 @@
 //! What a stolen system disk or a replaced recovery code discloses, and what people must change afterwards.
 
+use scp_api_core::view::node_reference;
 use scp_model::{
     Kind, NodeId, ProjectId, Subject, Text,
     backup::schedule::BackupSchedule,
@@ -13,7 +14,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{node_reference, warnings::named};
+use super::warnings::named;
 use crate::{signed, texts, v1};
 
 /// How long `status` shows a reminder after the city's CA was replaced.

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use data_encoding::BASE64;
+use scp_api_core::view::node_reference;
 use scp_model::{
     Kind, Text,
     network::tunnel::{TunnelBackEnd, TunnelEncryption},
@@ -10,10 +11,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{
-    node_reference,
-    warnings::{Warnings, named},
-};
+use super::warnings::{Warnings, named};
 use crate::{texts, v1};
 
 pub(crate) fn how_to_install() -> Text {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::view::{Names, node_reference, project_reference};
 use scp_backend::vault::{Listing, Record, STATE, StoredBackup};
 use scp_model::{
     Kind, Name, ResourceId, ResourceKey, Subject, Timestamp,
@@ -12,10 +13,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{
-    Names, node_reference, project_reference,
-    warnings::{Noun, Warnings, named, plural},
-};
+use super::warnings::{Noun, Warnings, named, plural};
 use crate::{texts, v1};
 
 pub(crate) fn vault(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -> v1::Vault {

@@ -1,8 +1,9 @@
 //! VMs.
 
+use scp_api_core::view::{Names, labels_of, node_reference, project_reference};
 use scp_backend::VmStats;
 use scp_model::{
-    Name, Subject, Text,
+    Subject,
     network::spec::FloatingIp,
     resource::Of,
     unit::{
@@ -13,8 +14,8 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{annotations_of, hardware, labels_of, node_reference, project_reference, resources};
-use crate::{texts, v1};
+use super::{annotations_of, hardware, resources};
+use crate::v1;
 
 pub(crate) fn vm_phase(phase: VmPhase) -> v1::VmPhase {
     match phase {
@@ -151,32 +152,6 @@ fn obstacle_code(obstacle: &Obstacle) -> &'static str {
         Obstacle::NoEngine { .. } | Obstacle::NoRoot { .. } => "no_engine",
         Obstacle::OtherVersion { .. } => "other_version",
         Obstacle::Residency { .. } => "residency",
-    }
-}
-
-/// Whether tenants' names may appear in the response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Names {
-    Told,
-    Withheld,
-}
-
-impl Names {
-    /// Returns the object's name, or its id if the caller may not see names.
-    pub(super) fn of(self, name: &Name, id: impl std::fmt::Display) -> String {
-        match self {
-            Self::Told => name.to_string(),
-            Self::Withheld => id.to_string(),
-        }
-    }
-
-    /// Returns a message about a tenant's object, or withholds it if the caller may not see names, because it
-    /// may name the tenant's other objects.
-    pub(super) fn words(self, words: impl Into<Text>) -> Text {
-        match self {
-            Self::Told => words.into(),
-            Self::Withheld => texts::for_reason_owner_administrators_see(),
-        }
     }
 }
 

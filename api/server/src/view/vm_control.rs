@@ -1,5 +1,6 @@
 //! The actions on VMs, as events and in the audit log.
 
+use scp_api_core::view::node_reference;
 use scp_model::{
     Text,
     vm::{
@@ -10,7 +11,6 @@ use scp_model::{
 use scp_state::State;
 use serde_json::{Value, json};
 
-use super::node_reference;
 use crate::{texts, v1};
 
 pub(super) fn migration(state: &State, migration: &Migration) -> v1::VmMigration {

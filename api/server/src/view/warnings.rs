@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, fmt::Display};
 
+use scp_api_core::view::Names;
 use scp_backend::{Agreement, ServerCopy};
 use scp_model::{
     Kind, NodeId, ProjectId, Text, Timestamp,
@@ -15,8 +16,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
-    Names, access, app_notices, backups, clocks, contacts, databases, disks, drain, redundancy, release,
-    residency,
+    access, app_notices, backups, clocks, contacts, databases, disks, drain, redundancy, release, residency,
     status::{Quorum, Seen, grace_left_ms},
 };
 use crate::{health, texts, v1};

@@ -8,9 +8,9 @@ use std::{
 use async_trait::async_trait;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
 use scp_api::Api;
+use scp_api_core::shared::Options;
 use scp_backend::{Duplex, JobConnections, Jobs};
 use scp_model::ResourceId;
-use scp_server::Options;
 use scp_workflow::{
     dump::{Load, Purpose},
     job::{

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use axum::http::Method;
 use scp_api::Api;
+use scp_api_core::shared::Options;
 use scp_model::image::CHUNK_BYTES;
-use scp_server::Options;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use uuid::Uuid;

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, anyhow};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
+use scp_api_core::slots::Slots;
 use scp_backend::backup_targets::{FilesRequest, VolumeInBackup};
 use scp_backup::engine::{Backup, DiskSource, DiskView};
 use scp_client::{
@@ -21,7 +22,6 @@ use scp_model::{
     },
     resource::Spec,
 };
-use scp_server::slots::Slots;
 use scp_workflow::backup_files::{
     Frame,
     job::{COMMAND, Disk, FileSearch},

@@ -35,19 +35,21 @@ use std::{
 use anyhow::Context;
 use axum::{Extension, Router, body::to_bytes, extract::State, http::HeaderMap, routing::post};
 use bytes::Bytes;
+use scp_api_core::cities::FromCity;
 use scp_backend::{
     CityQuestion,
     requests::{SLOW, UseHostedVault, VERSION},
     vault::{VaultReply, VaultRequest},
 };
-use scp_backup::partner::retention;
 pub use scp_backup::vault::VaultError;
-use scp_backup::vault::{
-    failed,
-    store::{Limits, Store},
+use scp_backup::{
+    partner::retention,
+    vault::{
+        failed,
+        store::{Limits, Store},
+    },
 };
 use scp_model::{Kind, Name, ResourceId, ResourceKey};
-use scp_server::FromCity;
 
 use crate::{
     consensus::proposer::Proposer, federation::cities::Cities, peers::wire, startup::services::Service,

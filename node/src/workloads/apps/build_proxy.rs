@@ -9,9 +9,9 @@ use std::{
     time::Duration,
 };
 
+use scp_api_core::slots::Slots;
 use scp_host::outbound::{self, Request, Url, refuse};
 use scp_model::{Epoch, ResourceId, app::InstanceKey, settings::outbound::OutboundProxy};
-use scp_server::slots::Slots;
 use scp_state::State;
 use tokio::{
     io::AsyncReadExt,

@@ -7,6 +7,7 @@ pub mod tls;
 use std::{sync::Arc, time::Duration};
 
 use axum::{body::Body, http::Request};
+use scp_api_core::password::{self, PasswordCost};
 use scp_backend::{Cluster, ClusterError};
 use scp_mesh::{Clock, IdentityDirectory, JoinToken, SystemClock, token::JoinSecret};
 use scp_model::{
@@ -21,7 +22,6 @@ use scp_node::{
         release::Release,
     },
 };
-use scp_server::{PasswordCost, password};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use tower::ServiceExt;

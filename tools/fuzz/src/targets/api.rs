@@ -31,7 +31,7 @@ use crate::{
 
 pub const V1: Target = Target {
     name: "api",
-    sources: &["api/client/src/v1", "api/server/src/session.rs"],
+    sources: &["api/client/src/v1", "api/core/src/session.rs"],
     parsers: &[
         Parser::new("request", |bytes| V1_TENANT.request(bytes), v1_seeds).accepting(100),
         Parser::new("administrator's body", bodies, body_seeds).accepting(10),

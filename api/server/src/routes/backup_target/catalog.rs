@@ -2,10 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+};
 use scp_model::{
     Name, ProjectId, Subject, Text,
     backup::target::{SavedKind, TargetChange},
 };
+use scp_operations::texts as operation_texts;
 use scp_state::{
     State,
     backup_targets::{RestorePoint, RestoreQuery, Unresolved},
@@ -14,9 +19,7 @@ use scp_state::{
 use super::{command, find};
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
     problem::shown,
     texts,
     v1::{self, Problem},
@@ -71,7 +74,7 @@ fn point_in<'a>(state: &'a State, query: &RestoreQuery<'_>) -> Result<RestorePoi
     let what = named(query.kind, &shown(query.name));
     state.restore_point(query).map_err(|why| match why {
         Unresolved::NoBackup => Problem::new(Code::NotFound, texts::there_no_backup(&what))
-            .remedy(texts::see_what_has_backups().colon(&"scpctl backup list --all-projects")),
+            .remedy(operation_texts::see_what_has_backups().colon(&"scpctl backup list --all-projects")),
         Unresolved::NoPoint => {
             let wanted = match query.to {
                 Some(to) => texts::from_or_earlier(&what, &v1::Time(to)),

@@ -4,11 +4,16 @@ use std::{collections::BTreeSet, io};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+};
 use scp_backend::{
     ByteStream, ClusterError,
     backup_targets::{FilesRequest, VolumeInBackup},
 };
 use scp_model::{Kind, ProjectId, ResourceKey, Subject, backup::target::SavedKind, command::Access};
+use scp_operations::texts as operation_texts;
 use scp_state::backup_targets::{RestorePoint, RestoreQuery, Unresolved};
 use scp_workflow::backup_files::Frame;
 
@@ -18,9 +23,7 @@ use super::{
 };
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::Params,
-    call::{Answer, Call},
     problem::shown,
     texts,
     v1::{self, Problem},
@@ -105,7 +108,7 @@ fn find_point<'a>(call: &'a Call, query: &v1::BackupFilesQuery) -> Result<Restor
         Code::NotFound,
         format!("there is no backup of an application, share, VM or volume {}", shown(name)),
     )
-    .remedy(texts::see_what_has_backups().colon(&"scpctl backup list --all-projects"));
+    .remedy(operation_texts::see_what_has_backups().colon(&"scpctl backup list --all-projects"));
     points.pop().ok_or(missing.unwrap_or(unknown))
 }
 

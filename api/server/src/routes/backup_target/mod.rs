@@ -10,6 +10,10 @@ use std::time::Duration;
 
 use axum::extract::Path;
 use futures::future::join_all;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+};
 use scp_backend::{
     ClusterError,
     requests::{GetBackupPassword, GetBackupProgress, QUICK},
@@ -22,9 +26,7 @@ use scp_model::{
 use self::setup::Intent;
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
     texts,
     v1::{self, Problem},
     view::backup_targets as view,

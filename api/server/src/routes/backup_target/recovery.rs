@@ -1,23 +1,24 @@
 //! Routes that start the recovery of all lost objects.
 
 use axum::http::StatusCode;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+};
 use scp_backend::Consistency;
 use scp_model::{
     Subject,
     backup::target::{RecoveryChoice, TargetChange},
     operation::{OperationKind, Work, Workflow},
 };
+use scp_operations::{Steps, kinds::city::recovery::CityRecoverySteps, view, workflow};
 
 use super::{command, find};
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call},
-    operations::{Steps, kinds::city::recovery::CityRecoverySteps, workflow},
     texts,
     v1::{self, Problem},
-    view::operation as view,
 };
 
 pub(crate) async fn start_recovery(mut call: Call, Body(body): Body<v1::RecoveryStart>) -> Answer {

@@ -1,10 +1,19 @@
-//! Routes that start [restores and test restores](crate::operations::restore).
+//! Routes that start [restores and test restores](scp_operations::restore).
 
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+};
 use scp_backend::Consistency;
 use scp_model::{Name, ProjectId, Subject, backup::target::SavedKind, command::Access, operation::Work};
+use scp_operations::{
+    Prefer,
+    restore::{Purpose, Request, authorize, lost_parts},
+    view as operation_view, workflow,
+};
 use scp_state::{
     State,
     backup_targets::{RestorePoint, RestoreQuery},
@@ -14,17 +23,9 @@ use tokio::time::{Instant, sleep};
 use super::{catalog, find};
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call},
-    operations::{
-        Prefer,
-        restore::{Purpose, Request, authorize, lost_parts},
-        workflow,
-    },
     texts,
     v1::{self, Problem},
-    view,
 };
 
 /// How long a restore waits for a rebuilt city to list its backups. It is below the client's timeout for slow requests.
@@ -62,7 +63,7 @@ async fn start(mut call: Call, body: v1::BackupRestore, purpose: Purpose) -> Ans
 
     call.answer(
         StatusCode::ACCEPTED,
-        &view::operation::operation(&call, call.made(call.state.operations.get(id))?),
+        &operation_view::operation(&call, call.made(call.state.operations.get(id))?),
     )
 }
 

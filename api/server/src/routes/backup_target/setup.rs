@@ -4,6 +4,10 @@ use std::{mem::discriminant, time::Duration};
 
 use axum::http::StatusCode;
 use futures::future::join_all;
+use scp_api_core::{
+    call::{Answer, Call},
+    view::node_reference,
+};
 use scp_backend::{
     backup_targets::{TargetFindings, TargetTest, TargetTestStep},
     requests::TestBackupTarget,
@@ -21,11 +25,8 @@ use scp_model::{
 
 use super::{command, password, shown};
 use crate::{
-    Code,
-    call::{Answer, Call},
-    texts,
+    Code, texts,
     v1::{self, Problem},
-    view::node_reference,
 };
 
 const POLL_WITHIN: Duration = Duration::from_secs(6);

@@ -1,10 +1,11 @@
 //! Metrics from the verdicts of services.
 
 use prometheus_client::{metrics::family::Family, registry::Registry};
+use scp_api_core::probes::Checked;
 use scp_model::verdict::{ServiceKind, ServiceState};
 
 use super::{Labels, Number};
-use crate::{probes::Checked, view};
+use crate::view;
 
 pub(super) fn register(registry: &mut Registry, services: &[Checked]) {
     let [counts, failing, used_bytes, size_bytes, used_inodes, inodes] =

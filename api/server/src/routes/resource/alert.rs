@@ -3,6 +3,13 @@
 use std::net::Ipv4Addr;
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::Invalid,
+    resource::{actions, scope},
+    throttle::too_many,
+};
 use scp_model::{
     Kind, Level,
     health::alert::{Alert, AlertStage},
@@ -10,17 +17,13 @@ use scp_model::{
     message,
     resource::{Of, Resource, Spec},
 };
+use scp_operations::admission::resource::Look;
 use scp_state::State;
 
-use super::{Look, Made, Served};
+use super::{Made, Served};
 use crate::{
-    admission::resource::{actions, scope},
-    authorize::{Action, Scope},
-    call::{Answer, Call},
     input::alert,
-    invalid::Invalid,
     texts,
-    throttle::too_many,
     v1::{self, NewResource, Problem},
 };
 

@@ -15,6 +15,7 @@ pub(super) mod stage;
 
 use std::collections::BTreeSet;
 
+use scp_api_core::{call::Call, invalid::Invalid};
 use scp_model::{
     ImageId, Kind, Name,
     app::{
@@ -31,13 +32,11 @@ use scp_model::{
         sandbox::Power,
     },
 };
+use scp_operations::admission::{resource::Look, rollback};
 use scp_state::{State, limits::TEMPLATE_BYTES_MAX};
 
-use super::{Look, Made, Served};
+use super::{Made, Served};
 use crate::{
-    admission::rollback,
-    call::Call,
-    invalid::Invalid,
     texts,
     v1::{self, NewResource},
     view,

@@ -1,6 +1,13 @@
 //! Routes for backup schedules and existing backups.
 
 use axum::{extract::Path, http::StatusCode};
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    resource::scope,
+    view::node_reference,
+};
 use scp_backend::{OpenFolder, OpenedFolder, SavedVolume};
 use scp_model::{
     Command, Kind, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
@@ -10,18 +17,19 @@ use scp_model::{
     operation::{BackupReference, Workflow},
     resource::{Of, Resource, Spec},
 };
+use scp_operations::{
+    Steps,
+    admission::{backup::is_readable, resource::Look},
+    kinds::volume::restore::VolumeRestoreSteps,
+    view as operation_view, workflow,
+};
 use scp_state::State;
 
-use super::{Look, Served, reference, scope, shown_again, shown_as};
+use super::{Served, reference, shown_again, shown_as};
 use crate::{
-    admission::backup::is_readable,
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::{Invalid, Unusable, valid},
-    operations::{Steps, kinds::volume::restore::VolumeRestoreSteps, workflow},
     v1::{self, Problem},
-    view::{self, node_reference},
+    view,
 };
 
 const KEEP: u16 = 7;
@@ -272,7 +280,7 @@ pub(crate) async fn restore_scheduled_backup(
 
     call.answer(
         StatusCode::ACCEPTED,
-        &view::operation::operation(&call, call.made(call.state.operations.get(id))?),
+        &operation_view::operation(&call, call.made(call.state.operations.get(id))?),
     )
 }
 

@@ -2,6 +2,12 @@
 
 pub(crate) mod formats;
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    labels::{self, Labelled},
+};
 use scp_backend::requests::QUICK;
 use scp_model::{
     Command, Kind, Name, ResourceId, ResourceKey, Subject, Text,
@@ -9,16 +15,12 @@ use scp_model::{
     resource::{Resource, Spec},
     site::{Certificate, Issued, check_host},
 };
+use scp_operations::admission::{may_take_hosts, resource::Look};
 use scp_state::State;
 
-use super::{Look, Served, shown_as};
+use super::{Served, shown_as};
 use crate::{
-    admission::may_take_hosts,
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call},
-    invalid::{Invalid, Unusable, valid},
-    labels::{self, Labelled},
     texts,
     v1::{self, Problem},
     view::certificates,

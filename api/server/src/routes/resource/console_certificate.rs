@@ -1,5 +1,10 @@
 //! The certificate of the console's host name: the one certificate that belongs to no project.
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::Invalid,
+};
 use scp_model::{
     Command, Name, ResourceId,
     command::{ChangeResource, CreateResource, DeleteResource},
@@ -13,10 +18,7 @@ use super::{
 };
 use crate::{
     Code,
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call},
-    invalid::Invalid,
     v1::{self, Problem},
 };
 

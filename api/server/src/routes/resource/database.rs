@@ -18,9 +18,19 @@ use axum::{
     http::header,
     response::IntoResponse,
 };
+use scp_api_core::{
+    authorize::Action,
+    call::{Answer, Call},
+    invalid::Invalid,
+    resource::scope,
+    view::{
+        database::{awaited, build_failure, obstacle},
+        node_reference,
+    },
+};
 use scp_backend::requests::{CheckRestore, GetDatabaseLog, QUICK};
 use scp_model::{
-    Command, Digest, Kind, Level, Name, NodeId, ResourceId, Resources, Subject, Text, Timestamp,
+    Command, Digest, Kind, Level, Name, NodeId, ResourceId, Resources, Subject, Timestamp,
     command::{Access, ReplacePrimary},
     database::{
         Aside, Database, DatabaseStatus, Durability, Encryption, Engine, Member, MemberPhase, Outside,
@@ -30,23 +40,17 @@ use scp_model::{
     resource::{Resource, Spec},
     unit::root::Software,
 };
-use scp_state::{
-    State,
-    feasibility::{self, Room},
-};
+use scp_operations::admission::{import::watched, resource::Look};
+use scp_state::State;
 
-use super::{Look, Made, Served, external::ranges, reference, scope};
+use super::{Made, Served, external::ranges, reference};
 use crate::{
-    admission::import::watched,
-    authorize::Action,
     body::Params,
-    call::{Answer, Call},
-    invalid::Invalid,
     problem::Code,
     routes::console,
     texts,
     v1::{self, NewResource, Problem},
-    view::{encryption, node_reference},
+    view::encryption,
 };
 
 fn durability(asked: v1::Durability) -> Durability {
@@ -140,28 +144,6 @@ fn product(state: &State, database: &Database, status: &DatabaseStatus) -> Strin
     format!("{} {}", engine.product(), installed.unwrap_or(recipe.version))
 }
 
-/// Explains why a database's missing member cannot be placed. Returns `None` if no member is missing, or if
-/// some node can take it.
-fn obstacle(state: &State, id: ResourceId, database: &Database, status: &DatabaseStatus) -> Option<Text> {
-    if status.members.len() >= usize::from(database.members) {
-        return None;
-    }
-
-    let others = state.nodes.values().filter(|node| !status.members.contains_key(&node.id));
-    let obstacles = others.map(|node| {
-        let room = Room { offered: state.offered(node), free: state.free(node) };
-        let obstacle = feasibility::obstacle_of_member(state, id, database, status, node, room)?;
-        Some(scp_model::texts::node_with_obstacle(&node.profile.name, &obstacle))
-    });
-
-    // If any node has no obstacle, a member will be placed there shortly.
-    let obstacles = obstacles.collect::<Option<Vec<_>>>()?;
-    Some(match obstacles.is_empty() {
-        true => texts::city_has_no_further_server(),
-        false => Text::clauses(&obstacles),
-    })
-}
-
 fn member_view(state: &State, node: NodeId, member: &Member) -> v1::DatabaseMember {
     v1::DatabaseMember {
         node: node_reference(state, node),
@@ -191,7 +173,7 @@ impl Served for Database {
             until: former.until.into(),
         };
 
-        let awaited = upgrade::awaited(state, self, &status);
+        let awaited = awaited(state, self, &status);
         v1::Database {
             engine: self.engine.word().into(),
             product: product(state, self, &status),
@@ -200,9 +182,7 @@ impl Served for Database {
             later_versions: upgrade::later_versions(self),
             upgrade: status.upgrade.as_deref().map(upgrade::view),
             awaited_runtime: awaited.map(|recipe| recipe.name().to_string()),
-            build_failure: awaited
-                .and_then(|recipe| state.root_obstacle(&recipe.into(), resource.created_at))
-                .map(|why| why.english()),
+            build_failure: build_failure(state, resource, awaited),
             wanted_members: self.members,
             members: members.collect(),
             primary: status.primary.map(|node| node_reference(state, node)),

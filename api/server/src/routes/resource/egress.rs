@@ -2,6 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::Invalid,
+    view::project_reference,
+};
 use scp_model::{
     Command, ProjectId,
     command::ChangeEgress,
@@ -10,12 +16,8 @@ use scp_model::{
 
 use super::port::protocol_text;
 use crate::{
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::Invalid,
     v1::{self, Problem},
-    view::project_reference,
 };
 
 pub(crate) async fn show_egress(call: Call, Params(query): Params<v1::OneQuery>) -> Answer {

@@ -1,14 +1,13 @@
 //! Explains the placement of a volume, a database or an application.
 
 use axum::extract::Path;
+use scp_api_core::{
+    call::{Answer, Call},
+    view::Names,
+};
 use scp_model::{Kind, ResourceKey, unit::explain::CopiesExplanation};
 
-use crate::{
-    body::Params,
-    call::{Answer, Call},
-    v1,
-    view::{Names, verdicts},
-};
+use crate::{body::Params, v1, view::verdicts};
 
 pub(crate) async fn explain_volume(
     call: Call,

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
+use scp_api_core::invalid::{Invalid, Unusable};
 use scp_model::{
     Kind, ResourceId, Text,
     network::{
@@ -11,11 +12,11 @@ use scp_model::{
     },
     resource::{Resource, Spec},
 };
+use scp_operations::admission::resource::Look;
 use scp_state::State;
 
-use super::{Look, Made, Served, reference, vm_reference};
+use super::{Made, Served, reference, vm_reference};
 use crate::{
-    invalid::{Invalid, Unusable},
     texts,
     v1::{self, NewResource},
 };

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use scp_api_core::invalid::{Invalid, Unusable};
 use scp_model::{
     Kind, ResourceId,
     network::{
@@ -11,16 +12,14 @@ use scp_model::{
         spec::{self, SecurityGroup},
     },
 };
+use scp_operations::admission::resource::Look;
 use scp_state::{
     State,
     resources::rules::{all_rules, rule_id, without_rules},
 };
 
-use super::{Look, port::protocol_text, reference};
-use crate::{
-    invalid::{Invalid, Unusable},
-    texts, v1,
-};
+use super::{port::protocol_text, reference};
+use crate::{texts, v1};
 
 /// Parses a range that may have host bits set, such as `10.0.0.5/24`.
 pub fn loose_range(text: &str) -> Option<IpRange> {

@@ -3,6 +3,14 @@
 use std::{net::Ipv4Addr, time::Duration};
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::Action,
+    call::{Answer, Call},
+    invalid::Invalid,
+    probes::{Probe, Prober},
+    resource::scope,
+    view::node_reference,
+};
 use scp_backend::{
     ClusterError,
     probe::{Outcome, Recency, Target},
@@ -15,17 +23,14 @@ use scp_model::{
     resource::{Of, Resource, Spec},
     volume::iscsi::{CHAP_USER, EXPORTED_LUN, ISCSI_PORT, IscsiExport, target_name},
 };
+use scp_operations::admission::resource::Look;
 use scp_state::State;
 
-use super::{Look, Made, Served, external::ranges, reference, scope};
+use super::{Made, Served, external::ranges, reference};
 use crate::{
-    authorize::Action,
     body::Params,
-    call::{Answer, Call},
-    invalid::Invalid,
-    probes::{Probe, Prober},
     v1::{self, NewResource},
-    view::{iscsi_server, node_reference},
+    view::iscsi_server,
 };
 
 /// Timeout for probing the iSCSI targets, well below a client's deadline. After a timeout, the response shows

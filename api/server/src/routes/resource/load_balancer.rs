@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 
 use axum::extract::Path;
 use futures::future::join_all;
+use scp_api_core::{
+    call::{Answer, Call},
+    invalid::Invalid,
+};
 use scp_backend::requests::{GetBackendHealth, QUICK};
 use scp_model::{
     Kind, Name, message,
@@ -13,24 +17,22 @@ use scp_model::{
         label::{LabelValue, Labels},
     },
     site::{
-        BALANCER_PORTS, Front, LoadBalancer, Monitor, PrivateFront, Site,
+        Front, LoadBalancer, Monitor, PrivateFront, Site,
         routing::{member_id, pool_name},
     },
     vm::{Vm, VmPhase},
 };
+use scp_operations::admission::resource::{Look, may_open_port};
 use scp_state::State;
 
 use super::{
-    Look, Made, Served,
+    Made, Served,
     app::{change_access, change_site},
     external::ranges,
     reference, vm_reference,
 };
 use crate::{
-    authorize::{Action, Scope},
     body::Params,
-    call::{Answer, Call},
-    invalid::Invalid,
     v1::{self, NewResource, Problem},
     view,
 };
@@ -181,16 +183,7 @@ impl Made for LoadBalancer {
     }
 
     fn may_be_made(&self, call: &Call) -> Result<(), Problem> {
-        match self.front {
-            Front::Tcp(Some(port)) if !BALANCER_PORTS.contains(&port) => {
-                call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
-                    problem.remedy(
-                        "Choose a port from 20000 to 29999, or leave it out. Other ports need an operator.",
-                    )
-                })
-            }
-            Front::Tcp(_) | Front::Http(_) | Front::Private(_) | Front::Closed => Ok(()),
-        }
+        may_open_port(call, self)
     }
 }
 

@@ -18,6 +18,7 @@ mod network_settings;
 mod openapi;
 mod port;
 pub(crate) mod reverts;
+mod served;
 mod server_group;
 mod share_clients;
 pub(super) mod trace;
@@ -29,6 +30,15 @@ use axum::{
     extract::Path,
     routing::{get, patch},
 };
+use scp_api_core::{
+    authorize::Action,
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    labels::{self, Labelled},
+    resource::{actions, scope},
+    shared::Server,
+    view::{labels_of, project_reference},
+};
 use scp_model::{
     Command, Kind, ResourceId, ResourceKey, Subject, VmId,
     command::{ChangeResource, CreateResource, DeleteResource},
@@ -37,38 +47,37 @@ use scp_model::{
     vm::Vm,
     volume::Volume,
 };
+use scp_operations::{
+    admission::{may_take_hosts, resource::Look},
+    kinds::database::restore as point_in_time,
+};
 use scp_state::State;
 use utoipa_axum::router::OpenApiRouter;
 
 pub use self::{
     group_rules::{loose_range, parse_rule, rule_view},
     network_settings::mac_text,
+    served::{Made, Served},
 };
-use super::former_contents::{self, Replaced};
-pub(super) use crate::admission::resource::actions;
-pub use crate::admission::resource::{Look, Made, Served};
+use super::{
+    former_contents::{self, Replaced},
+    trash::{fits_beside_trash, protect_new},
+};
 use crate::{
-    Server,
-    admission::{may_take_hosts, resource::scope},
-    authorize::Action,
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::{Invalid, Unusable, valid},
-    labels::{self, Labelled},
-    operations::kinds::database::restore as point_in_time,
     page::{ByProject, Filter, NoPhase},
     v1::{self, Problem, ResourceKind},
-    view::{annotations_of, labels_of, project_reference},
+    view::annotations_of,
 };
 
 /// The routes of all resource kinds, with their OpenAPI descriptions.
 pub(super) fn all() -> OpenApiRouter<Server> {
-    use scp_model::network::spec::{
-        ExternalNetwork, Network, Port, Router as SpecRouter, SecurityGroup, Subnet,
-    };
-
     use scp_model::{
-        backup::schedule::BackupSchedule, database::Database, health::alert::Alert, treaty::Treaty,
+        backup::schedule::BackupSchedule,
+        database::Database,
+        health::alert::Alert,
+        network::spec::{ExternalNetwork, Network, Port, Router as SpecRouter, SecurityGroup, Subnet},
+        treaty::Treaty,
     };
 
     let router = Router::new()
@@ -292,14 +301,14 @@ async fn create<T: Made>(
     }
 
     let create = CreateResource { id, name: valid(name), project, spec };
-    call.protect_new(query);
+    protect_new(&mut call, query);
     if point_in_time::is_needed(&call, &create) {
         Box::pin(point_in_time::start(&mut call, create)).await?;
     } else {
         let command = Command::CreateResource(Box::new(create));
         may_take_hosts(&call, &command)?;
         if matches!(T::KIND, Kind::Volume | Kind::Database) {
-            call.fits_beside_trash(&command)?;
+            fits_beside_trash(&call, &command)?;
         }
         call.commit(command).await?;
     }

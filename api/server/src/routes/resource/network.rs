@@ -1,32 +1,23 @@
 //! Networks, subnets and routers.
 
+use scp_api_core::{call::Call, invalid::Invalid};
 use scp_model::{
     Kind, ResourceId, ResourceKey,
     network::spec::{FloatingIp, Network, Port, Router, Subnet},
     resource::{Of, Resource, Spec},
     site::{Front, LoadBalancer},
 };
+use scp_operations::admission::{
+    network::address,
+    resource::{Look, may_grant},
+};
 use scp_state::State;
 
-use super::{Look, Made, Served, network_settings as settings, reference};
+use super::{Made, Served, network_settings as settings, reference};
 use crate::{
-    Code,
-    admission::network::address,
-    authorize::{Action, Scope},
-    call::Call,
-    invalid::Invalid,
-    texts,
+    Code, texts,
     v1::{self, NewResource, Problem},
 };
-
-/// Checks the permission to create a bridged network or its pools, which let a project use addresses of a LAN
-/// that is not its own.
-fn may_grant(call: &Call, external: Option<ResourceId>) -> Result<(), Problem> {
-    let may = external.map_or(Ok(()), |_| call.may(Action::CityResourceManage, Scope::City));
-    may.map_err(|problem| {
-        problem.remedy("Ask an administrator, who decides which projects use an external network.")
-    })
-}
 
 impl Served for Network {
     type View = v1::Network;

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use scp_api_core::invalid::Invalid;
 use scp_model::{
     Kind, Text,
     network::{
@@ -10,14 +11,14 @@ use scp_model::{
         spec::{Network, Port},
     },
 };
+use scp_operations::admission::{
+    network::{address, mac},
+    resource::Look,
+};
 use scp_state::State;
 
-use super::{Look, reference};
-use crate::{
-    admission::network::{address, mac},
-    invalid::Invalid,
-    v1,
-};
+use super::reference;
+use crate::v1;
 
 pub fn mac_text(mac: Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")

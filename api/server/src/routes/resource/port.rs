@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::invalid::Invalid;
 use scp_model::{
     Kind, ResourceKey,
     network::{
@@ -11,17 +12,18 @@ use scp_model::{
     },
     resource::{Resource, Spec},
 };
+use scp_operations::admission::{
+    network::{addresses, everybody, groups, mac, rules},
+    resource::Look,
+};
 use scp_state::{State, resources::rules::all_rules};
 
 use super::{
-    Look, Made, Served, group_rules, network_settings as settings, network_settings::mac_text, reference,
-    vm_reference,
+    Made, Served, group_rules,
+    network_settings::{self as settings, mac_text},
+    reference, vm_reference,
 };
-use crate::{
-    admission::network::{addresses, everybody, groups, mac, rules},
-    invalid::Invalid,
-    v1::{self, NewResource},
-};
+use crate::v1::{self, NewResource};
 
 pub(super) fn protocol_text(protocol: Protocol) -> String {
     let ports = |word: &str, first: u16, last: u16| match (first, last) {

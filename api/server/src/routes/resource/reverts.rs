@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use scp_api_core::call::Call;
 use scp_backend::Consistency;
 use scp_model::ResourceId;
+use scp_operations::admission::revert::have_not_failed;
 use tokio::time::{Instant, sleep};
 
-use crate::{admission::revert::have_not_failed, call::Call, v1::Problem};
+use crate::v1::Problem;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum wait, which is below the ten seconds after which a client retries its request.

@@ -1,16 +1,15 @@
 //! Server groups.
 
+use scp_api_core::invalid::Invalid;
 use scp_model::{
     resource::{Resource, Spec},
     vm::control::{GroupPolicy, ServerGroup},
 };
+use scp_operations::admission::resource::Look;
 use scp_state::State;
 
-use super::{Look, Made, Served, vm_reference};
-use crate::{
-    invalid::Invalid,
-    v1::{self, NewResource},
-};
+use super::{Made, Served, vm_reference};
+use crate::v1::{self, NewResource};
 
 impl Served for ServerGroup {
     type View = v1::ServerGroup;

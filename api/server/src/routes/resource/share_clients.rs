@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use futures::future::try_join_all;
+use scp_api_core::call::Call;
 use scp_backend::{ClusterError, requests::ListShareClients};
 use scp_model::{
     Level, NodeId,
@@ -12,7 +13,7 @@ use scp_model::{
 };
 use scp_state::level::knows;
 
-use crate::{Code, call::Call, texts, v1::Problem};
+use crate::{Code, texts, v1::Problem};
 
 /// Timeout of a node's answer. It is short, because `share show` waits for it too.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -2,6 +2,13 @@
 
 use std::net::IpAddr;
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    resource::floating_at,
+    view::{node_reference, project_reference},
+};
 use scp_model::{
     Kind, ResourceId, VmId,
     network::{
@@ -12,21 +19,14 @@ use scp_model::{
     },
     resource::Resource,
 };
+use scp_operations::admission::resource::Look;
 use scp_state::{
     State,
     resources::trace::{End, NoWay, Trace},
 };
 
-use super::{Look, port::rule_shown, reference, vm_reference};
-use crate::{
-    admission::resource::floating_at,
-    authorize::{Action, Scope},
-    body::Params,
-    call::{Answer, Call},
-    invalid::{Invalid, Unusable, valid},
-    v1,
-    view::{node_reference, project_reference},
-};
+use super::{port::rule_shown, reference, vm_reference};
+use crate::{body::Params, v1};
 
 pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery>) -> Answer {
     let project = call.project_for(Action::ResourceRead, query.project.as_deref())?.id;

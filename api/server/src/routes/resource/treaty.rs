@@ -2,6 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, valid},
+};
 use scp_backend::{SignedTreaty, TreatyTerms};
 use scp_model::{
     Command, Kind, Name, ResourceId, ResourceKey, Text,
@@ -10,14 +15,12 @@ use scp_model::{
     resource::{Resource, Spec},
     treaty::{Question, Treaty},
 };
+use scp_operations::admission::resource::Look;
 use scp_state::{State, treaty::offered_at};
 
-use super::{Look, Served, shown_as};
+use super::{Served, shown_as};
 use crate::{
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call},
-    invalid::{Invalid, valid},
     texts,
     v1::{self, Problem},
 };

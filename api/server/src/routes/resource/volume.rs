@@ -1,6 +1,13 @@
 //! Routes for volumes.
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable},
+    resource::scope,
+    view::node_reference,
+};
 use scp_backend::{
     ClusterError,
     requests::{CompareReplicas, SLOW, ZeroDamagedBlocks},
@@ -12,19 +19,19 @@ use scp_model::{
     vm::snapshot::SnapshotPart,
     volume::{Defect, Flattening, IoLimits, REPLICAS, ReplicaFormat, Share, Volume},
 };
+use scp_operations::{
+    admission::{may_mount_foreign, resource::Look},
+    kinds::project::download::renewing,
+    restore::volume::holder_of,
+};
 use scp_state::State;
 
-use super::{Look, Made, Served, reference, scope, share_clients, shown_again, vm_reference};
+use super::{Made, Served, reference, share_clients, shown_again, vm_reference};
 use crate::{
-    admission::may_mount_foreign,
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::{Invalid, Unusable},
-    operations::{kinds::project::download::renewing, restore::volume::holder_of},
     texts,
     v1::{self, NewResource, Problem},
-    view::{encryption, last_app, node_reference},
+    view::{encryption, last_app},
 };
 
 impl Served for Volume {

@@ -4,6 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use scp_api_core::{call::Call, shared::Server};
 use scp_backend::{
     ByteStream, ClusterError,
     requests::{SLOW, UseHostedVault},
@@ -18,7 +19,7 @@ use scp_backend::{
 use scp_model::{Level, Name, NodeId, Timestamp, backup::target::KeyDirectory};
 
 use super::{hosted, unexpected};
-use crate::{Server, call::Call, v1::Problem};
+use crate::v1::Problem;
 
 const TAR_BLOCK_BYTES: u64 = 512;
 static TAR_END: [u8; 1024] = [0; 1024];

@@ -5,6 +5,12 @@ use axum::extract::{
     ws::{WebSocketUpgrade, rejection::WebSocketUpgradeRejection},
 };
 use futures::future::join_all;
+use scp_api_core::{
+    authorize::Action,
+    call::{Answer, Call},
+    invalid::Invalid,
+    resource::scope,
+};
 use scp_backend::requests::GetAppLog;
 use scp_model::{
     Command, Kind, ResourceId, ResourceKey, Subject, Timestamp,
@@ -13,12 +19,9 @@ use scp_model::{
 };
 
 use crate::{
-    authorize::Action,
     body::{Body, Params},
-    call::{Answer, Call},
-    invalid::Invalid,
     problem::Code,
-    routes::{console, resource::scope},
+    routes::console,
     v1::{self, Problem},
     view,
 };

@@ -5,10 +5,16 @@
 
 use std::cmp::Reverse;
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    refusal::trash_holds_space,
+};
 use scp_model::{
     Kind, Level, ProjectId, Rejection, Resources, Text, image::Visibility, node::Node,
     rejection::QuotaResource, unit::explain::Obstacle,
 };
+use scp_operations::admission::may_take_host;
 use scp_state::{
     State,
     apps::BUILD_MEMORY_MIB,
@@ -17,12 +23,8 @@ use scp_state::{
 };
 
 use crate::{
-    admission::may_take_host,
-    authorize::{Action, Scope},
     body::Params,
-    call::{Answer, Call},
     problem::Code,
-    refusal::trash_holds_space,
     texts,
     v1::{self, CapacityQuery, Problem},
 };

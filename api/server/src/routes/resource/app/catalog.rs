@@ -5,6 +5,11 @@
 
 use axum::{extract::Path, response::Response};
 use futures::{StreamExt, stream};
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    resource::scope,
+};
 use scp_backend::chunks;
 use scp_client::signed::{self, Said};
 use scp_model::{
@@ -21,10 +26,7 @@ use scp_model::{
 use scp_state::{State, apps::AppRecord};
 
 use crate::{
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
-    routes::resource::scope,
     v1::{self, Problem},
 };
 

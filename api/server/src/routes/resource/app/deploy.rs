@@ -3,6 +3,12 @@
 use std::fs::File;
 
 use axum::extract::Path;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call, derived},
+    invalid::{Invalid, valid},
+    reader::jobs::Job,
+};
 use scp_backend::Consistency;
 use scp_formats::{
     Instances, Settings, SharedDirectory,
@@ -14,6 +20,13 @@ use scp_model::{
     database::Database,
     image::Visibility,
     volume::Volume,
+};
+use scp_operations::{
+    Prefer,
+    admission::image::About,
+    files,
+    kinds::request::{admit, attach_files},
+    workflow,
 };
 use scp_state::State;
 use scp_workflow::{
@@ -28,18 +41,8 @@ use super::{
     stage::{self, Staged, find},
 };
 use crate::{
-    authorize::{Action, Scope},
     body::Body,
-    call::{Answer, Call, derived},
-    invalid::{Invalid, valid},
-    operations::{
-        self, Prefer, files,
-        kinds::request::{admit, attach_files},
-        workflow,
-    },
     problem::Code,
-    reader::jobs::Job,
-    routes::image::About,
     texts,
     v1::{self, AppChange, Problem},
     view,
@@ -62,7 +65,7 @@ pub(crate) async fn deploy_package(
     if let Some(project) = started.or_else(|| Some(released()?.project)) {
         call.may(Action::ResourceManage, Scope::Project(project))?;
         let accepted =
-            if started.is_some() { operations::join(&mut call, operation, prefer).await? } else { None };
+            if started.is_some() { scp_operations::join(&mut call, operation, prefer).await? } else { None };
         if accepted.is_none() {
             stage::remove(&call, &id).await;
         }

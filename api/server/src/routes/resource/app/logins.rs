@@ -1,5 +1,6 @@
 //! Changes of the [logins](scp_model::app::logins) that stand for an application's bindings.
 
+use scp_api_core::invalid::Invalid;
 use scp_model::{
     Level,
     app::{
@@ -9,7 +10,7 @@ use scp_model::{
 };
 use scp_state::{State, apps::AppRecord};
 
-use crate::{invalid::Invalid, v1};
+use crate::v1;
 
 pub(super) fn change(record: AppRecord<'_>, app: &mut App, body: &v1::AppChange, invalid: &mut Invalid) {
     let list = format!("scpctl app show {}", record.resource.name);

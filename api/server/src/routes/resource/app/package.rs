@@ -1,22 +1,24 @@
 //! Uploads of packages and of runtimes.
 
 use axum::extract::{Path, Request};
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    upload::{self, Format, NewFile, content_length, receive},
+};
 use scp_backend::ByteStream;
 use scp_model::{
     Command, ImageId,
     command::CreateArchive,
     image::{Image, Visibility},
 };
+use scp_operations::admission::image::About;
 use scp_state::limits::BUNDLE_BYTES_MAX;
 
 use crate::{
-    authorize::{Action, Scope},
     body::Params,
-    call::{Answer, Call},
-    invalid::{Invalid, Unusable, valid},
     problem::Code,
-    routes::image::About,
-    upload::{self, Format, NewFile, content_length, receive},
     v1::{self, Problem},
 };
 

@@ -1,5 +1,6 @@
 //! The time zone and the locale of an application, and the time zones of its cron jobs.
 
+use scp_api_core::invalid::Invalid;
 use scp_formats::time_zone;
 use scp_model::{
     Level,
@@ -12,7 +13,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use crate::{invalid::Invalid, v1};
+use crate::v1;
 
 /// Below format level 5 the change is dropped, so that a push still works during a city upgrade.
 pub(super) fn change(state: &State, template: &mut Template, body: &v1::AppChange, invalid: &mut Invalid) {

@@ -1,18 +1,20 @@
-//! The route that starts a [rollback with data](crate::operations::kinds::app::rollback).
+//! The route that starts a [rollback with data](scp_operations::kinds::app::rollback).
 
 use axum::{extract::Path, http::StatusCode};
+use scp_api_core::{
+    authorize::Action,
+    call::{Answer, Call},
+    resource::scope,
+};
 use scp_model::{Kind, Subject, operation::Workflow};
+use scp_operations::{
+    Steps,
+    kinds::app::rollback::{AppRollbackSteps, Plan},
+    view as operation_view, workflow,
+};
 
 use crate::{
-    admission::resource::scope,
-    authorize::Action,
     body::{Body, Params},
-    call::{Answer, Call},
-    operations::{
-        Steps,
-        kinds::app::rollback::{AppRollbackSteps, Plan},
-        workflow,
-    },
     v1,
 };
 
@@ -34,5 +36,5 @@ pub(crate) async fn revert_app(
     }
 
     let operation = call.made(call.state.operations.get(id))?;
-    call.answer(StatusCode::ACCEPTED, &crate::view::operation::operation(&call, operation))
+    call.answer(StatusCode::ACCEPTED, &operation_view::operation(&call, operation))
 }

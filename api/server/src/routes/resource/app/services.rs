@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use scp_api_core::{call::Call, invalid::Invalid};
 use scp_backend::requests::GetAppServices;
 use scp_model::{
     Name,
@@ -12,7 +13,7 @@ use scp_model::{
 };
 use scp_state::apps::AppRecord;
 
-use crate::{call::Call, invalid::Invalid, v1, view};
+use crate::{v1, view};
 
 /// Timeout for fetching the services' status from their node, so that an application is shown promptly even
 /// if that node is failing.

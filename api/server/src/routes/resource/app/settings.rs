@@ -5,6 +5,11 @@ mod acme;
 use std::net::Ipv4Addr;
 
 use axum::{http::header, response::IntoResponse};
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::Invalid,
+};
 use scp_backend::requests::LimitAuthority;
 use scp_model::{
     Command, ImageId, Kind, Name, ResourceKey, Text,
@@ -18,11 +23,8 @@ use scp_model::{
 use scp_state::State;
 
 use crate::{
-    authorize::{Action, Scope},
     body::{Body, Params},
-    call::{Answer, Call},
     input::alert,
-    invalid::Invalid,
     routes::{authority::ask_a_voter, outbound, resource::certificate::inspected},
     texts,
     v1::{self, Problem},

@@ -8,30 +8,33 @@ use std::{
 use axum::extract::Request;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use scp_backend::ByteStream;
+use scp_api_core::{
+    authorize::{Action, Identity, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    reader::jobs::{Analysis, Job},
+    staging, texts as core_texts,
+    upload::{content_length, receive},
+    view::project_reference,
+};
+use scp_backend::{ByteStream, internal};
 use scp_formats::{
     Settings,
     push::{self, Plan},
 };
 use scp_model::{Command, ImageId, ProjectId, UserId, app::App, command::DeleteArchive, image::Image};
+use scp_operations::{files, texts as operation_texts};
 use scp_state::State;
 use tokio_util::io::ReaderStream;
 use uuid::Uuid;
 
 use super::super::{Served, shown_as};
 use crate::{
-    authorize::{Action, Identity, Scope},
     body::Params,
-    call::{Answer, Call},
-    errors::internal,
-    invalid::{Invalid, Unusable, valid},
-    operations::files,
     problem::{Code, shown},
-    reader::jobs::{Analysis, Job},
-    staging, texts,
-    upload::{content_length, receive},
+    texts,
     v1::{self, Problem, STAGED_BYTES_MAX},
-    view::{self, project_reference},
+    view,
 };
 
 const FILE_NAME_BYTES_MAX: usize = 255;
@@ -70,7 +73,7 @@ pub(crate) async fn stage_package(
     let length = content_length(&request)?;
     if length > STAGED_BYTES_MAX {
         return Err(Problem::new(Code::TooLarge, texts::archive_has_at_most_bytes(&STAGED_BYTES_MAX))
-            .remedy(texts::push_from_your_computer().colon(&"scpctl app push FILE")));
+            .remedy(core_texts::push_from_your_computer().colon(&"scpctl app push FILE")));
     }
     call.state
         .may_store(project, length)
@@ -132,7 +135,7 @@ pub(super) async fn fetch(call: &Call, id: &str) -> Result<Staged, Problem> {
     let missing = || {
         Problem::new(Code::NotFound, texts::package_not_staged(&shown(id)))
             .reason(texts::package_waits_for_hour_for())
-            .remedy(texts::upload_again().period())
+            .remedy(operation_texts::upload_again().period())
     };
 
     let archive = stored(call, id).ok_or_else(missing)?;

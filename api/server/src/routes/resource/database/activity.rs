@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use axum::{Json, extract::Path, response::IntoResponse};
 use futures::future::join_all;
+use scp_api_core::{
+    call::{Answer, Call},
+    view::node_reference,
+};
 use scp_backend::requests::{GetDatabaseActivity, QUICK};
 use scp_model::{Kind, NodeId, ResourceId, Text, database::Activity};
 use tokio::time::timeout;
 
-use crate::{
-    body::Params,
-    call::{Answer, Call},
-    v1,
-    view::node_reference,
-};
+use crate::{body::Params, v1};
 
 /// Timeout, so that a hung member does not hide the others.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);

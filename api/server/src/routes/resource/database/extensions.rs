@@ -2,16 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    invalid::{Invalid, valid},
+};
 use scp_model::{Command, Name, command::AllowDatabaseExtension, database::extensions};
 use scp_state::State;
 
-use crate::{
-    authorize::{Action, Scope},
-    body::Body,
-    call::{Answer, Call},
-    invalid::{Invalid, valid},
-    v1,
-};
+use crate::{body::Body, v1};
 
 fn added(state: &State) -> BTreeSet<Name> {
     state.city.as_ref().map(|city| city.database_extensions.clone()).unwrap_or_default()

@@ -1,9 +1,10 @@
 //! Checks the password of an import.
 
+use scp_api_core::call::Call;
 use scp_model::{Kind, resource::Spec};
 use scp_workflow::dump::DatabaseLogin;
 
-use crate::{Code, call::Call, texts, v1::Problem};
+use crate::{Code, texts, v1::Problem};
 
 /// Refuses a wrong password before the dump is uploaded. An unknown user passes this check, and is reported
 /// later by the database proxy.

@@ -1,6 +1,10 @@
 //! A database's engine settings, memory, processors and locale, as requests give them.
 
 use axum::extract::Path;
+use scp_api_core::{
+    call::{Answer, Call},
+    invalid::Invalid,
+};
 use scp_model::{
     Kind, Level,
     database::{
@@ -12,12 +16,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::super::shown_as;
-use crate::{
-    body::Params,
-    call::{Answer, Call},
-    invalid::Invalid,
-    v1,
-};
+use crate::{body::Params, v1};
 
 pub(crate) async fn list_database_settings(
     call: Call,

@@ -1,24 +1,28 @@
 //! Selects a new database's engine version, and handles major upgrades.
 
 use axum::{extract::Path, http::StatusCode};
+use scp_api_core::{
+    authorize::Action,
+    call::{Answer, Call},
+    resource::scope,
+};
 use scp_model::{
     Command, Kind, Subject, Text,
     command::{DatabaseStep, StepDatabase},
     database::{
-        Database, DatabaseStatus, Engine,
+        Database, Engine,
         upgrade::{Upgrade, UpgradePhase},
     },
     operation::Workflow,
-    unit::root::{Recipe, Software},
+    unit::root::Software,
+};
+use scp_operations::{
+    Steps, kinds::database::upgrade::DatabaseUpgradeSteps, view as operation_view, workflow,
 };
 use scp_state::State;
 
-use super::super::scope;
 use crate::{
-    authorize::Action,
     body::{Body, Params},
-    call::{Answer, Call},
-    operations::{Steps, kinds::database::upgrade::DatabaseUpgradeSteps, workflow},
     texts,
     v1::{self, Problem},
 };
@@ -53,20 +57,6 @@ pub(super) fn view(upgrade: &Upgrade) -> v1::DatabaseUpgrade {
     }
 }
 
-/// The root file system that the city still has to build for a database's first member, or for its upgrade.
-pub(super) fn awaited(
-    state: &State,
-    database: &Database,
-    status: &DatabaseStatus,
-) -> Option<&'static Recipe> {
-    let target = status.upgrade_in_progress().and_then(|upgrade| database.engine.recipe(&upgrade.to));
-    let recipe =
-        target.or_else(|| (status.members.len() < database.members.into()).then(|| database.recipe()))?;
-    let root = recipe.into();
-    (state.root_archive(&root).is_none() && state.roots_to_build(state.time).contains(&root))
-        .then_some(recipe)
-}
-
 pub(crate) async fn upgrade_database(
     mut call: Call,
     Path(name): Path<String>,
@@ -93,5 +83,5 @@ pub(crate) async fn upgrade_database(
     }
 
     let operation = call.made(call.state.operations.get(id))?;
-    call.answer(StatusCode::ACCEPTED, &crate::view::operation::operation(&call, operation))
+    call.answer(StatusCode::ACCEPTED, &operation_view::operation(&call, operation))
 }

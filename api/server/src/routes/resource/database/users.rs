@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, num::NonZeroU32};
 
 use data_encoding::{BASE64, HEXUPPER};
 use ring::{digest, hmac, pbkdf2};
+use scp_api_core::invalid::Invalid;
 use scp_model::{
     Kind, Name, ResourceId, Text,
     app::Binding,
@@ -12,7 +13,7 @@ use scp_model::{
 use scp_state::State;
 use sha1::{Digest as _, Sha1};
 
-use crate::{invalid::Invalid, routes::resource::reference, texts, v1};
+use crate::{routes::resource::reference, texts, v1};
 
 const PASSWORD_CHARACTERS_MIN: usize = 12;
 /// The same iteration count as PostgreSQL's.

@@ -3,18 +3,17 @@
 use std::net::{IpAddr, SocketAddr};
 
 use data_encoding::{BASE64, BASE64_NOPAD};
+use scp_api_core::{
+    call::Call,
+    invalid::{Invalid, Unusable},
+};
 use scp_model::{
     app::settings::{Acme, AppSettings, DnsUpdates, MacKey, WildcardOrder},
     site::check_host,
 };
 
 use super::{mail_address, optional, url};
-use crate::{
-    call::Call,
-    invalid::{Invalid, Unusable},
-    texts,
-    v1::AppSettingsChange,
-};
+use crate::{texts, v1::AppSettingsChange};
 
 const TSIG_ALGORITHMS: [&str; 6] =
     ["hmac-md5", "hmac-sha1", "hmac-sha224", "hmac-sha256", "hmac-sha384", "hmac-sha512"];

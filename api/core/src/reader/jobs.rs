@@ -1,0 +1,119 @@
+//! The reader's jobs, each of which parses a tenant's file.
+
+use std::{collections::BTreeMap, io, sync::Arc};
+
+use data_encoding::BASE64;
+use scp_client::{problem::shown, v1};
+use scp_formats::{
+    Settings, Upload, Workspace,
+    ovf::{descriptor, manifest},
+    prepare_upload,
+    push::Plan,
+};
+use scp_model::Name;
+use serde::{Deserialize, Serialize};
+
+use super::{Failure, Files};
+
+#[derive(Serialize, Deserialize)]
+pub enum Job {
+    /// Returns an [`Analysis`] of the input. `apps` are the project's applications, by name.
+    Analyse { file_name: String, flags: Box<Settings>, apps: BTreeMap<String, v1::App> },
+    /// Writes the input in the form that servers accept, without the `dump`, and returns its [`Plan`].
+    Pack { file_name: String, flags: Box<Settings>, before: Option<Box<v1::App>>, dump: Option<String> },
+    /// Extracts the dump at `path` from the input, and returns its size.
+    ExtractDump { file_name: String, flags: Box<Settings>, path: String },
+    /// Returns the [`v1::OvfContents`].
+    ReadDescriptor(v1::OvfRead),
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Analysis {
+    pub name: Option<String>,
+    pub files: u64,
+    pub unpacked_bytes: u64,
+    pub advice: serde_json::Value,
+    pub plan: Result<Plan, String>,
+    pub sources: Vec<String>,
+    pub warnings: Vec<String>,
+    pub dumps: Vec<String>,
+}
+
+fn json(result: &impl Serialize) -> Result<String, Failure> {
+    Ok(serde_json::to_string(result).map_err(io::Error::other)?)
+}
+
+impl Job {
+    pub(super) fn execute(
+        self,
+        Files { input, output }: Files,
+        workspace: Workspace,
+    ) -> Result<String, Failure> {
+        let missing = || Failure::Io("the job lacks a file".into());
+        let input = input.ok_or_else(missing);
+        match self {
+            Self::Analyse { file_name, flags, apps } => {
+                let prepared =
+                    prepare_upload(&Upload { file: Arc::new(input?), name: file_name }, *flags, workspace)?;
+                let name =
+                    prepared.stated.name.as_ref().or(prepared.default_name.as_ref()).map(Name::to_string);
+                let before = name.as_ref().and_then(|name| apps.get(name));
+
+                let mut dumps = prepared.package.dumps();
+                let prepared = prepared.with_compose(before)?;
+                if prepared.is_composed() {
+                    // If a service mounts an SQL file, do not offer that file as a dump to import, because
+                    // importing would remove it from the package.
+                    let mounted = prepared.package.dumps();
+                    dumps.retain(|dump| !mounted.contains(dump));
+                }
+
+                json(&Analysis {
+                    files: prepared.package.file_count() as u64,
+                    unpacked_bytes: prepared.package.size_bytes(),
+                    dumps,
+                    advice: serde_json::to_value(prepared.analyse(None)?).map_err(io::Error::other)?,
+                    plan: Plan::new(&prepared, before).map_err(|error| error.message),
+                    name,
+                    sources: prepared.sources,
+                    warnings: prepared.warnings,
+                })
+            }
+            Self::Pack { file_name, flags, before, dump } => {
+                let mut prepared =
+                    prepare_upload(&Upload { file: Arc::new(input?), name: file_name }, *flags, workspace)?;
+                if let Some(path) = dump {
+                    prepared.package.take_dump(&path)?;
+                }
+                let prepared = prepared.with_compose(before.as_deref())?;
+                let plan = Plan::new(&prepared, before.as_deref())?;
+                prepared.write(&output.ok_or_else(missing)?)?;
+                json(&plan)
+            }
+            Self::ExtractDump { file_name, flags, path } => {
+                let mut prepared =
+                    prepare_upload(&Upload { file: Arc::new(input?), name: file_name }, *flags, workspace)?;
+                json(&io::copy(&mut prepared.package.take_dump(&path)?, &mut output.ok_or_else(missing)?)?)
+            }
+            Self::ReadDescriptor(read) => json(&read_descriptor(&read).map_err(Failure::Content)?),
+        }
+    }
+}
+
+/// The end of the message about a descriptor that was changed after its manifest was written.
+pub const DIGEST_MISMATCH: &str = "does not match its digest in the manifest";
+
+fn read_descriptor(read: &v1::OvfRead) -> Result<v1::OvfContents, String> {
+    let name = shown(&read.file_name);
+    let bytes = BASE64.decode(read.descriptor_base64.as_bytes()).map_err(|error| error.to_string())?;
+    let digests = manifest::read(read.manifest.as_deref().unwrap_or_default())
+        .map_err(|why| format!("the manifest cannot be read: {why}"))?;
+    if digests.get(&read.file_name).is_some_and(|digest| !digest.matches(&bytes[..]).unwrap_or_default()) {
+        return Err(format!("{name} {DIGEST_MISMATCH}"));
+    }
+
+    let vm = descriptor::read(&descriptor::text(&bytes), read.configuration.as_deref())
+        .map_err(|why| format!("{name} cannot be imported: {why}"))?;
+    let checksums = digests.into_iter().map(|(name, digest)| (name, digest.to_string())).collect();
+    Ok(v1::OvfContents { vm, checksums })
+}

@@ -1,0 +1,346 @@
+//! Formats state machine rejections for the caller: names instead of ids, and a remedy that works when pasted.
+//! The message names nothing that the caller may not see.
+
+use scp_client::{
+    problem::{Code, quota_command},
+    shell::quoted,
+    v1::Problem,
+};
+use scp_model::{
+    ImageId, Kind, Name, ProjectId, Rejection, ResourceKey, Subject, Text,
+    app::App,
+    message,
+    rejection::QuotaResource,
+    resource::{Of, Resource},
+    vm::VmPhase,
+    volume::Volume,
+};
+use scp_state::State;
+
+use super::{
+    authorize::{Action, Scope},
+    call::Call,
+    naming::Asked,
+    resolve::Scoped,
+};
+use crate::texts;
+
+/// Maximum number of objects that are named; further ones are only counted.
+const NAMED_MAX: usize = 3;
+
+impl Call {
+    /// The remedy for a project whose files have reached its share of a server's disk.
+    pub(crate) fn how_to_free_space(&self, project: ProjectId) -> Text {
+        let project = project_name(&self.state, project).unwrap_or_else(|| project.to_string());
+        texts::ask_for_space_or_delete_files().colon(&format!("scpctl project files {project}"))
+    }
+
+    /// Turns a rejection into a problem, using the requested name and the project of the object, if given.
+    pub fn refused(
+        &self,
+        asked: Option<&Asked>,
+        project: Option<ProjectId>,
+        rejection: Rejection,
+    ) -> Problem {
+        let state = &*self.state;
+        let rejection = self.concealed(rejection);
+        match &rejection {
+            Rejection::NameTaken { kind, name } => name_taken(state, asked, kind, name, &rejection),
+            Rejection::QuotaExceeded { resource, limit, used, asked: more } => {
+                let project = asked.and_then(Asked::project).or(project);
+                let wanted = used.saturating_add(*more);
+                let trashed_mib = project.map_or(0, |project| trashed_files_mib(state, project));
+
+                let project = project.and_then(|project| project_name(state, project));
+                let command = quota_command(project.as_deref().unwrap_or("PROJECT"), *resource, wanted);
+                let is_trash_at_fault = trashed_mib >= wanted.saturating_sub(*limit).max(1);
+                let remedy = match project {
+                    Some(project) if *resource == QuotaResource::DiskMib && is_trash_at_fault => {
+                        texts::purge_trash_or_ask_for_quota(&project, &command)
+                    }
+                    Some(project) if *resource == QuotaResource::DiskMib => {
+                        texts::delete_volumes_or_files_or_ask(&project, &command)
+                    }
+                    _ => scp_model::texts::delete_something_or_ask_administrator(&command),
+                };
+                Problem::from(rejection).remedy(remedy)
+            }
+            Rejection::Coded { message, .. } if *message == message::trash_holds_space() => {
+                trash_holds_space()
+            }
+            Rejection::Coded { message, .. } if *message == message::trash_is_full() => {
+                Problem::from(rejection).remedy(
+                    texts::purge_what_no_longer_needed().colon(&"scpctl trash list; scpctl trash purge NAME"),
+                )
+            }
+            Rejection::InUse { subject: Subject::Image(image), .. } => self.image_in_use(*image, rejection),
+            Rejection::InUse { subject: Subject::Resource(key), by } if key.kind == Kind::Volume => {
+                volume_in_use(state, *key, by)
+            }
+            Rejection::InUse { subject: Subject::Resource(key), .. } if key.kind == Kind::Database => {
+                database_in_use(state, *key, rejection)
+            }
+            Rejection::NotFound { subject }
+            | Rejection::IdTaken { subject }
+            | Rejection::InUse { subject, .. }
+            | Rejection::Changed { subject }
+            | Rejection::Protected { subject }
+            | Rejection::WrongState { subject, .. } => match self.sees(*subject) {
+                true => with_name(state, *subject, rejection),
+                false => rejection.into(),
+            },
+            Rejection::NotInitialised
+            | Rejection::AlreadyInitialised
+            | Rejection::Invalid { .. }
+            | Rejection::StalePlan { .. }
+            | Rejection::StaleEpoch { .. }
+            | Rejection::TokenUnknown
+            | Rejection::TokenExpired
+            | Rejection::TokenUsed
+            | Rejection::ProtocolTooFar { .. }
+            | Rejection::BrakeEngaged { .. }
+            | Rejection::Forbidden { .. }
+            | Rejection::LimitReached { .. }
+            | Rejection::DataForbidden { .. }
+            | Rejection::DataMisplaced { .. }
+            | Rejection::DiskNeeded { .. }
+            | Rejection::NoRoom { .. }
+            | Rejection::ApprovalNeeded { .. }
+            | Rejection::Coded { .. }
+            | Rejection::KeyReused => rejection.into(),
+        }
+    }
+
+    /// Whether the caller may know the subject's name.
+    fn sees(&self, subject: Subject) -> bool {
+        let within = self.state.project_of(subject).map_or(Scope::City, Scope::Project);
+        match subject {
+            Subject::City | Subject::Department(_) | Subject::Flavor(_) | Subject::JoinToken(_) => true,
+            Subject::Node(_) => self.allowed(Action::NodeRead, within),
+            Subject::Project(_) => self.allowed(Action::ProjectRead, within),
+            Subject::User(user) => self.allowed(Action::UserRead, Scope::User(user)),
+            Subject::ApiToken(id) => {
+                let token = self.state.tenancy.api_tokens.get(&id);
+                token.is_some_and(|token| self.allowed(Action::ApiTokenManage, Scope::User(token.user)))
+            }
+            Subject::Image(id) => {
+                let is_public = self.state.compute.images.get(&id).is_some_and(Scoped::is_public);
+                is_public || self.allowed(Action::ImageRead, within)
+            }
+            Subject::Resource(key) if key.kind == Kind::Alert => {
+                self.allowed(crate::resource::actions(key.kind, self.state.project_of(subject)).0, within)
+            }
+            Subject::Resource(key) if key.kind.about().is_of_city => true,
+            Subject::Keypair(_) | Subject::Vm(_) | Subject::Resource(_) => {
+                self.allowed(Action::ResourceRead, within)
+            }
+        }
+    }
+
+    /// Removes from a rejection the names of resources that the caller may not see. Servers, public images
+    /// and external networks are shared by all projects, so a rejection can name another tenant's resource
+    /// that uses them. In the rejection's text, that resource appears as `KIND NAME`, before any comma.
+    pub fn concealed(&self, rejection: Rejection) -> Rejection {
+        let is_hidden = |kind: Kind, name: &str| {
+            let mut named = self.state.resources_of(kind).filter(|resource| resource.name.as_str() == name);
+            !self.allowed(Action::ResourceRead, Scope::City)
+                && !named.any(|resource| self.sees(Subject::Resource(resource.key())))
+        };
+
+        match rejection {
+            Rejection::InUse { subject, by } if is_shared(subject) => {
+                let (user, rest) = by.split_at(by.find(',').unwrap_or(by.len()));
+                let (word, name) = user.rsplit_once(' ').unwrap_or_default();
+                let kind = Kind::ALL.into_iter().find(|kind| kind.word() == word.replace(' ', "_"));
+                let by = match kind.is_some_and(|kind| is_hidden(kind, name)) {
+                    true => format!("a {word} of another project{rest}"),
+                    false => by,
+                };
+                Rejection::InUse { subject, by }
+            }
+            Rejection::DiskNeeded { disk, volume, is_faulty } if is_hidden(Kind::Volume, volume.as_str()) => {
+                // Use a placeholder, because the suggested command takes the volume's name as an argument.
+                let volume = Name::new("VOLUME").expect("letters are a name");
+                Rejection::DiskNeeded { disk, volume, is_faulty }
+            }
+            other => other,
+        }
+    }
+
+    /// Names the VMs that use the image, as far as the caller may see them.
+    fn image_in_use(&self, image: ImageId, rejection: Rejection) -> Problem {
+        let users = self.state.compute.vms.values().filter(|vm| vm.spec.images().any(|used| used == image));
+        let (seen, hidden): (Vec<_>, Vec<_>) =
+            users.partition(|vm| self.allowed(Action::VmRead, Scope::Project(vm.spec.project)));
+        let problem = with_name(&self.state, Subject::Image(image), rejection);
+        if seen.is_empty() {
+            let mut volumes = self.state.each::<Volume>().filter(|(_, volume)| {
+                volume.image == Some(image) && volume.flattening == scp_model::volume::Flattening::Off
+            });
+            let volume = volumes
+                .next()
+                .filter(|(resource, _)| hidden.is_empty() && self.sees(Subject::Resource(resource.key())));
+            let Some((Resource { name, .. }, volume)) = volume else { return problem };
+
+            if volume.is_encrypted {
+                return problem.remedy(format!(
+                    "The volume still reads from it. To copy its data into the volume: scpctl volume encrypt {name}"
+                ));
+            }
+
+            return problem.remedy(format!(
+                "The volume was created from it or reverted to it, and still reads from it. To free the image, stop the \
+                 volume's VM, then: scpctl image create {name}-base --from-volume {name} && scpctl volume revert {name} {name}-base --purge"
+            ));
+        }
+
+        if let Some(vm) = seen.iter().find(|vm| vm.spec.base_image() != Some(image)) {
+            let name = &vm.spec.name;
+            let reason = format!("it is in the CD drive of {name}");
+            return problem.reason(reason).remedy(format!("Eject it first: scpctl vm eject {name}"));
+        }
+
+        let mut names: Vec<String> = seen.iter().take(NAMED_MAX).map(|vm| vm.spec.name.to_string()).collect();
+        let more = seen.len() + hidden.len() - names.len();
+        if more > 0 {
+            names.push(format!("{more} more"));
+        }
+
+        let reason = format!("VMs created from it: {}", names.join(", "));
+        problem.reason(reason).remedy(format!(
+            "Keep it, or delete those VMs with their boot disks: scpctl vm delete {}",
+            seen[0].spec.name
+        ))
+    }
+}
+
+/// The refusal of something that would fit if the trash were empty. It names no entry, because most may belong to other projects.
+pub fn trash_holds_space() -> Problem {
+    Problem::new(Code::NoRoom, message::trash_holds_space())
+        .remedy(texts::choose_smaller_size_or_purge().colon(&"scpctl trash list -A; scpctl trash purge NAME"))
+}
+
+/// Whether resources of any project can use the subject.
+fn is_shared(subject: Subject) -> bool {
+    let is_of_city = matches!(subject, Subject::Resource(key) if key.kind.about().is_of_city);
+    is_of_city || matches!(subject, Subject::Node(_) | Subject::Image(_))
+}
+
+/// Builds the problem for a volume in use. If only its VM uses it, the remedy has the command that detaches
+/// it.
+fn volume_in_use(state: &State, key: ResourceKey, by: &str) -> Problem {
+    let subject = Subject::Resource(key);
+    if let Some((vm, stop)) = by.split_once(", which runs: ") {
+        let by = scp_model::texts::list(&vm, &scp_model::texts::which_runs()).into();
+        return with_name(state, subject, Rejection::InUse { subject, by }).remedy(texts::stop_first(&stop));
+    }
+
+    let problem = with_name(state, subject, Rejection::InUse { subject, by: by.to_owned() });
+    if let Some((export, _)) = state.export_of(key.id) {
+        return problem
+            .remedy(format!("Log the initiator out, then: scpctl iscsi-export delete {}", export.name));
+    }
+    if state.is_share_in_use(key.id) {
+        let name = state.name_of(subject).map_or_else(|| subject.id(), Name::to_string);
+        let share = scp_model::texts::named_share(&name);
+        let detail = scp_model::texts::in_use_by(&share, &by);
+        return share_in_use(state, key, Problem { detail, ..problem });
+    }
+
+    let remedy = || {
+        let volume = state.spec_of::<Volume>(key.id)?;
+        let name = state.name_of(subject)?;
+        let vm = &state.compute.vms.get(&volume.vm?)?.spec.name;
+        problem.detail.ends_with(&format!("by vm {vm}")).then(|| match volume.is_root {
+            true => texts::vm_boots_from_goes_with().colon(&format!("scpctl vm delete {vm}")),
+            false => texts::unmount_in_guest_then().colon(&format!("scpctl volume detach {name}")),
+        })
+    };
+    Problem { remedy: remedy().or(problem.remedy.clone()), ..problem }
+}
+
+/// Adds the commands that unmount a share from the application that the problem names.
+fn share_in_use(state: &State, key: ResourceKey, problem: Problem) -> Problem {
+    let unmount = |user: &Resource| {
+        let template = &App::of(&user.spec)?.template;
+        let mounts = template.mounts.iter().filter(|mount| mount.share == key.id);
+        let persistent = template.persistence.iter().filter(|persistence| persistence.share == key.id);
+        let commands: Vec<String> = mounts
+            .map(|mount| format!("scpctl app unmount {} {} --wait", user.name, quoted(&mount.path)))
+            .chain(persistent.map(|_| format!("scpctl app mode {} disposable", user.name)))
+            .collect();
+        problem.detail.ends_with(&format!("by app {}", user.name)).then(|| commands.join("; "))
+    };
+
+    let remedy =
+        state.users_of(key).find_map(unmount).map(|commands| format!("Unmount it first: {commands}"));
+    Problem { remedy: remedy.map(Text::from).or(problem.remedy.clone()), ..problem }
+}
+
+/// Builds the problem for a database in use, with the command that unbinds it from an application.
+fn database_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Problem {
+    let problem = with_name(state, Subject::Resource(key), rejection);
+    let app = state.users_of(key).find(|user| App::of(&user.spec).is_some());
+    match app.zip(state.name_of(Subject::Resource(key))) {
+        Some((app, name)) => problem
+            .remedy(texts::unbind_first().colon(&format!("scpctl app unbind {} {name} --wait", app.name))),
+        None => problem,
+    }
+}
+
+fn name_taken(
+    state: &State,
+    asked: Option<&Asked>,
+    kind: &str,
+    name: &str,
+    rejection: &Rejection,
+) -> Problem {
+    if is_going(state, asked, name) {
+        return Problem::new(Code::NameTaken, texts::vm_had_name_still_being(&name)).remedy(format!(
+            "Repeat this when it is gone; this waits for it: scpctl vm delete {name} --wait"
+        ));
+    }
+    if kind == Kind::IscsiExport.word() {
+        return Problem::new(Code::NameTaken, format!("the iSCSI export {name} exists already"))
+            .remedy(format!("See its volume and portal: scpctl iscsi-export show {name}"));
+    }
+
+    let problem = Problem::from(rejection.clone());
+    match kind.contains('_') {
+        true => Problem { detail: problem.detail.with_replaced(kind, &kind.replace('_', " ")), ..problem },
+        false => problem,
+    }
+}
+
+/// Whether the name is that of a VM that is being deleted.
+fn is_going(state: &State, asked: Option<&Asked>, name: &str) -> bool {
+    let Some(Subject::Vm(id)) = asked.and_then(|asked| state.named(asked.scope, name)) else { return false };
+    state.compute.vms.get(&id).is_some_and(|vm| vm.status.phase == VmPhase::Deleting)
+}
+
+/// What the files that only the trash keeps count against a project's disk quota.
+fn trashed_files_mib(state: &State, project: ProjectId) -> u64 {
+    let is_trashed = |id| state.is_trashed(Subject::Resource(ResourceKey { kind: Kind::App, id }));
+    let trashed = state.files_of(project).filter(|file| {
+        let apps: Vec<_> = state.releases_using(file.id).map(|(app, _)| app).collect();
+        if apps.is_empty() {
+            return file.is_deleted
+                && state.trash_of(project).flat_map(Resource::images).any(|id| id == file.id);
+        }
+        apps.into_iter().all(is_trashed)
+    });
+    trashed.map(|file| state.counted_mib(file)).sum()
+}
+
+fn project_name(state: &State, project: ProjectId) -> Option<String> {
+    Some(state.tenancy.projects.get(&project)?.name.to_string())
+}
+
+/// Builds the problem with the subject's name in place of its ID.
+fn with_name(state: &State, subject: Subject, rejection: Rejection) -> Problem {
+    let problem = Problem::from(rejection);
+    let name = if subject != Subject::City { state.name_of(subject) } else { None };
+    let (id, Some(name)) = (subject.id(), name) else { return problem };
+    let named = |text: Text| text.with_replaced(&id, name.as_str());
+    Problem { detail: named(problem.detail), remedy: problem.remedy.map(named), ..problem }
+}

@@ -1,0 +1,110 @@
+//! The permissions of each resource kind, and the lookup of a resource that a request names.
+
+use std::{net::Ipv4Addr, str::FromStr};
+
+use scp_client::{
+    problem::{Code, shown},
+    v1::Problem,
+};
+use scp_model::{Kind, ProjectId, ResourceId, ResourceKey, network::spec::FloatingIp, resource::Resource};
+use scp_state::State;
+
+use crate::{
+    authorize::{Action, Scope},
+    call::Call,
+};
+
+impl Call {
+    /// Finds a resource among those that the caller may see.
+    pub fn find_resource(&self, kind: Kind, text: &str, project: Option<&str>) -> Result<&Resource, Problem> {
+        if kind == Kind::Alert {
+            return self.find_alert(text, project);
+        }
+
+        let (read, _) = actions(kind, None);
+
+        // Ignore the project for city-wide kinds, because clients send their context's project with every
+        // name.
+        let project = project.filter(|_| !kind.about().is_of_city);
+        let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
+        let visible = |resource: &&Resource| {
+            !resource.is_trashed()
+                && self.allowed(read, scope(resource.project))
+                && within.is_none_or(|project| resource.project == Some(project))
+        };
+
+        let by_id = ResourceId::from_str(text)
+            .ok()
+            .and_then(|id| self.state.resources.get(&ResourceKey { kind, id }));
+        if let Some(found) = by_id.map(|found| &**found).filter(visible) {
+            return Ok(found);
+        }
+
+        let owners: Vec<Option<ProjectId>> = match (kind.about().is_of_city, within) {
+            (true, _) => vec![None],
+            (false, Some(project)) => vec![Some(project)],
+            (false, None) => self.projects(read).into_iter().map(Some).collect(),
+        };
+
+        let named = owners.iter().filter_map(|owner| self.state.find_resource(kind, *owner, text));
+        let mut found: Vec<&Resource> = named.filter(visible).collect();
+        if found.is_empty() && kind == Kind::FloatingIp {
+            found.extend(floating_at(&self.state, text).map(|(resource, _)| resource).filter(visible));
+        }
+
+        the_only(&found, kind, text)
+    }
+
+    /// Finds an alert: that of the given project, or else the city's, or else, if no project is given, any project's.
+    fn find_alert(&self, text: &str, project: Option<&str>) -> Result<&Resource, Problem> {
+        let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
+        let find = |owner: Option<ProjectId>| {
+            let found = self.state.find_resource(Kind::Alert, owner, text)?;
+            self.allowed(actions(Kind::Alert, owner).0, scope(owner)).then_some(found)
+        };
+
+        let found: Vec<&Resource> = match find(within).or_else(|| find(None)) {
+            Some(found) => vec![found],
+            None if within.is_some() => Vec::new(),
+            None => {
+                self.projects(Action::ResourceManage).into_iter().filter_map(|id| find(Some(id))).collect()
+            }
+        };
+        the_only(&found, Kind::Alert, text)
+    }
+}
+
+fn the_only<'a>(found: &[&'a Resource], kind: Kind, text: &str) -> Result<&'a Resource, Problem> {
+    match *found {
+        [] => Err(Problem::not_found(kind.word(), text)),
+        [found] => Ok(found),
+        [_, _, ..] => {
+            let word = kind.word().replace('_', " ");
+            let what = format!("{} projects have a {word} {}", found.len(), shown(text));
+            Err(Problem::new(Code::Ambiguous, what)
+                .remedy("Name the project (scpctl --project PROJECT), or give the id."))
+        }
+    }
+}
+
+/// Finds a floating IP by its address, which is how people remember it.
+pub fn floating_at<'a>(state: &'a State, text: &str) -> Option<(&'a Resource, &'a FloatingIp)> {
+    let address: Ipv4Addr = text.parse().ok()?;
+    state.each::<FloatingIp>().find(|(_, floating)| floating.address == Some(address))
+}
+
+/// The permissions needed to see and to change a resource of a project, or of the city.
+pub fn actions(kind: Kind, owner: Option<ProjectId>) -> (Action, Action) {
+    match (kind, kind.about().is_of_city) {
+        // Even reading alerts needs the right to manage them, because webhook URLs are secrets.
+        (Kind::Alert, _) if owner.is_some() => (Action::ResourceManage, Action::ResourceManage),
+        (Kind::Alert, _) => (Action::AlertManage, Action::AlertManage),
+        (Kind::Treaty, _) => (Action::CityResourceRead, Action::TreatyManage),
+        (_, true) => (Action::CityResourceRead, Action::CityResourceManage),
+        (_, false) => (Action::ResourceRead, Action::ResourceManage),
+    }
+}
+
+pub fn scope(project: Option<ProjectId>) -> Scope {
+    project.map_or(Scope::City, Scope::Project)
+}

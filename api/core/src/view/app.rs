@@ -1,0 +1,108 @@
+//! An application's phase, and why it lacks healthy instances.
+
+use std::net::SocketAddrV4;
+
+use scp_client::v1;
+use scp_model::{
+    Subject,
+    app::{
+        UNREACHED_REGISTRY,
+        order::InstanceRun,
+        status::{Instance, ReleasePhase},
+    },
+    unit::sandbox::Power,
+};
+use scp_state::{State, apps::AppRecord};
+
+use crate::texts;
+
+pub fn is_up(state: &State, instance: &Instance) -> bool {
+    state.nodes.get(&instance.node).is_some_and(|node| node.is_up())
+}
+
+/// How many instances of the live release are healthy, on nodes that are up.
+pub fn healthy(state: &State, app: AppRecord<'_>) -> usize {
+    let live = app.status.live.into_iter().flat_map(|live| app.status.web_of(live));
+    live.filter(|(_, instance)| instance.is_healthy() && is_up(state, instance)).count()
+}
+
+/// The application's phase, and the reason for it.
+pub fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Option<String>) {
+    let status = app.status;
+    let healthy = healthy(state, app);
+    let failed = status.releases.iter().next_back().and_then(|(number, release)| match &release.phase {
+        ReleasePhase::Failed(why) => {
+            Some(texts::release_failed(&number, &release_failure(state, app, why)).into())
+        }
+        _ => None,
+    });
+
+    let trouble = unhealthy(app).or_else(|| {
+        status.failures.as_ref().map(|failures| texts::instance_did_not_start(&failures.why).into())
+    });
+    match (app.spec.power, status.next.zip(status.newest())) {
+        (Power::Stopped, _) if status.instances.values().any(Instance::is_web) => {
+            (v1::AppPhase::Stopping, None)
+        }
+        (Power::Stopped, _) => (v1::AppPhase::Stopped, None),
+        (Power::Running, Some((number, next))) => {
+            let doing = match state.awaited_root(app) {
+                Some(root) => texts::release_waits_for_build(&number, &root),
+                None => scp_workflow::texts::release(&number, &next.phase.word()),
+            };
+            (v1::AppPhase::Deploying, Some(doing.into()))
+        }
+        (Power::Running, None) if status.live.is_none() => (v1::AppPhase::Failed, failed),
+        (Power::Running, None) if healthy == 0 => (v1::AppPhase::Unavailable, trouble),
+        (Power::Running, None) if healthy < usize::from(status.wanted) => (v1::AppPhase::Degraded, trouble),
+        (Power::Running, None) if degraded(app).is_some() => (v1::AppPhase::Degraded, degraded(app)),
+        (Power::Running, None) => (v1::AppPhase::Running, failed),
+    }
+}
+
+/// Returns the reason if one of the application's services is failing while the application as a whole still serves requests.
+pub fn degraded(app: AppRecord<'_>) -> Option<String> {
+    app.status.web_of(app.status.live?).find_map(|(_, instance)| match &instance.run {
+        InstanceRun::Degraded(why) => Some(why.clone()),
+        _ => None,
+    })
+}
+
+/// Why an application lacks instances. An instance's own error says more than the phase of a rollout.
+pub fn why_unavailable(state: &State, app: AppRecord<'_>) -> Option<String> {
+    unhealthy(app).or_else(|| standing(state, app).1)
+}
+
+/// Why an instance is unhealthy, if one is.
+pub(crate) fn unhealthy(app: AppRecord<'_>) -> Option<String> {
+    app.status.instances.values().find_map(|instance| match &instance.run {
+        InstanceRun::Unhealthy(why) => Some(texts::unhealthy(&instance.job.label(), &why).into()),
+        _ => None,
+    })
+}
+
+/// Why a release has failed. The node cannot tell a registry that is down from one that the city's firewall blocks, so
+/// the remedy for both is chosen here.
+pub fn release_failure(state: &State, app: AppRecord<'_>, why: &str) -> String {
+    let with_remedy = || {
+        let (start, rest) = why.split_once(UNREACHED_REGISTRY)?;
+        let address: SocketAddrV4 = rest.split_once(';')?.0.parse().ok()?;
+        let project = app.resource.project?;
+        let name = state.name_of(Subject::Project(project))?;
+
+        Some(if state.needs_allowance(project, *address.ip(), address.port()) {
+            format!(
+                "{start}the registry at {address} is in the servers' network, which projects do not reach; an administrator \
+                 allows it: scpctl network allow {} tcp:{} --project {name}",
+                address.ip(),
+                address.port()
+            )
+        } else {
+            format!(
+                "{start}{UNREACHED_REGISTRY}{address}; check that it is running. To use a proxy, push with \
+                 --env https_proxy=URL, or see: scpctl proxy set --help"
+            )
+        })
+    };
+    with_remedy().unwrap_or_else(|| why.to_owned())
+}

@@ -1,0 +1,47 @@
+//! API views of the two-person rule and of its requests.
+
+use scp_client::v1::{self, ApprovalStatus};
+use scp_model::{ProjectId, Subject, Timestamp, UserId, compliance::approval::Approval};
+use scp_state::State;
+
+use super::project_reference;
+use crate::texts;
+
+pub fn user(state: &State, id: UserId) -> v1::Reference {
+    let name = state.name_of(Subject::User(id)).map_or_else(|| id.to_string(), ToString::to_string);
+    v1::Reference { id: id.to_string(), name }
+}
+
+pub fn requester(state: &State, approval: &Approval) -> String {
+    approval.requester.map_or_else(|| texts::root_on_server().into(), |id| user(state, id).name)
+}
+
+pub fn rule(state: &State, project: Option<ProjectId>) -> v1::TwoPersonRule {
+    let rule = state.two_person_rule(project);
+    let mut approvers: Vec<_> =
+        rule.into_iter().flat_map(|(_, ids)| ids).map(|id| user(state, *id)).collect();
+    approvers.sort_by(|a, b| a.name.cmp(&b.name));
+    let project = rule.and_then(|(owner, _)| owner).map(|id| project_reference(state, id));
+    v1::TwoPersonRule { enabled: rule.is_some(), project, approvers }
+}
+
+pub fn approval(state: &State, number: u64, approval: &Approval, now: Timestamp) -> v1::Approval {
+    v1::Approval {
+        number,
+        status: match (approval.is_emergency, approval.is_valid(now)) {
+            (false, false) => ApprovalStatus::Waiting,
+            (false, true) => ApprovalStatus::Approved,
+            (true, true) => ApprovalStatus::Emergency,
+            (true, false) => ApprovalStatus::EmergencyEnded,
+        },
+        action: approval.need.action.word().into(),
+        what: approval.need.english(),
+        project: approval.need.project.map(|id| project_reference(state, id)),
+        requester: requester(state, approval),
+        reason: approval.reason.clone(),
+        requested_at: approval.requested_at.into(),
+        agreed: approval.agreed.iter().map(|id| user(state, *id).name).collect(),
+        valid_from: approval.valid_from.map(Into::into),
+        expires_at: approval.expires_at.into(),
+    }
+}

@@ -1,0 +1,61 @@
+//! Resolves the resources that a request refers to, and checks the permissions that some new resources need.
+
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::Call,
+    invalid::Unusable,
+};
+use scp_client::v1::Problem;
+use scp_model::{
+    Kind, ProjectId, ResourceId, VmId,
+    site::{BALANCER_PORTS, Front, LoadBalancer},
+};
+use scp_state::State;
+
+/// Resolves the names in a request to objects of the same project, or of the city.
+pub struct Look<'a> {
+    pub state: &'a State,
+    pub project: Option<ProjectId>,
+    /// The resource that the request changes; `None` if it creates one.
+    pub changed: Option<ResourceId>,
+}
+
+impl<'a> Look<'a> {
+    pub fn new(state: &'a State, project: Option<ProjectId>) -> Self {
+        Self { state, project, changed: None }
+    }
+
+    pub fn find(&self, kind: Kind, text: &str) -> Result<ResourceId, Unusable> {
+        let of_city = || self.state.find_resource(kind, None, text);
+        let found = self.state.find_resource(kind, self.project, text).or_else(of_city);
+        found.map(|found| found.id).ok_or_else(|| Unusable::missing(kind.word(), text))
+    }
+
+    pub fn find_vm(&self, text: &str) -> Result<VmId, Unusable> {
+        let vm = self.project.and_then(|project| self.state.find_vm(project, text));
+        vm.map(|vm| vm.id).ok_or_else(|| Unusable::missing("vm", text))
+    }
+}
+
+/// Checks the permission to create a bridged network or its pools, which let a project use addresses of a LAN
+/// that is not its own.
+pub fn may_grant(call: &Call, external: Option<ResourceId>) -> Result<(), Problem> {
+    let may = external.map_or(Ok(()), |_| call.may(Action::CityResourceManage, Scope::City));
+    may.map_err(|problem| {
+        problem.remedy("Ask an administrator, who decides which projects use an external network.")
+    })
+}
+
+/// Checks the permission to open a load balancer's port, if it is outside the range for tenants.
+pub fn may_open_port(call: &Call, balancer: &LoadBalancer) -> Result<(), Problem> {
+    match balancer.front {
+        Front::Tcp(Some(port)) if !BALANCER_PORTS.contains(&port) => {
+            call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
+                problem.remedy(
+                    "Choose a port from 20000 to 29999, or leave it out. Other ports need an operator.",
+                )
+            })
+        }
+        Front::Tcp(_) | Front::Http(_) | Front::Private(_) | Front::Closed => Ok(()),
+    }
+}

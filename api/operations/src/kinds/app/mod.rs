@@ -1,0 +1,4 @@
+//! Operations on applications.
+
+pub(crate) mod push;
+pub mod rollback;

@@ -1,0 +1,4 @@
+//! Operations on VMs.
+
+pub mod import;
+pub(crate) mod snapshot;

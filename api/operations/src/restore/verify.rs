@@ -1,0 +1,211 @@
+//! Waits until restored services work.
+
+use std::time::Duration;
+
+use scp_api_core::{
+    probes::{Prober, plan},
+    run::Run,
+    texts as core_texts,
+};
+use scp_backend::{
+    Cluster,
+    probe::{Outcome, Recency, Target},
+    requests::{GetVmStats, QUICK},
+};
+use scp_client::{problem::Code, v1::Problem};
+use scp_model::{
+    Kind, NodeId, ResourceKey, Subject, VmId, app::order::InstanceRun, texts as terms, unit::sandbox::Power,
+    verdict::Cause, vm::VmPhase,
+};
+use scp_state::apps::AppRecord;
+use tokio::time::{Instant, sleep};
+
+use super::{Purpose, Request, data, note, waiting};
+use crate::{POLL_INTERVAL, texts};
+
+/// Time allowed for a service to work. It covers the build of a runtime, and the file system check of a
+/// guest.
+const WORKS_WITHIN: Duration = Duration::from_secs(15 * 60);
+/// The slowest replication rate that the wait allows for. A restored database answers only once a replica has
+/// copied it.
+const RESYNC_BYTES_PER_S: u64 = 1 << 20;
+/// A VM that is still unplaced after this long is assumed not to fit on any server.
+const PLACED_WITHIN: Duration = Duration::from_secs(120);
+/// Maximum number of consecutive failed starts of an application.
+const FAILURES_MAX: u32 = 3;
+const SSH_PORT: u16 = 22;
+
+/// Why a service does not work.
+enum Obstacle {
+    Unplaced(String),
+    Starting(String),
+    Failed(String),
+}
+
+pub(super) async fn all(
+    run: &mut Run,
+    request: &Request,
+    mut subjects: Vec<Subject>,
+    data_bytes: u64,
+) -> Result<(), Problem> {
+    // Sort, so that applications are checked after their shares and databases.
+    subjects.sort();
+    subjects.dedup();
+    data::renew(run).await?;
+
+    for subject in subjects {
+        match subject {
+            Subject::Resource(ResourceKey { kind: Kind::Database, .. }) => {
+                await_service(run, request, subject, data_bytes / RESYNC_BYTES_PER_S).await?
+            }
+            Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
+                let health_s =
+                    run.call.state.app(id).map_or(0, |app| app.spec.template.program.health.timeout_s);
+                await_service(run, request, subject, health_s.into()).await?;
+                let state = &run.call.state;
+                if let Some(route) =
+                    state.app(id).and_then(|app| state.routes_of(&app.spec.site).into_iter().next())
+                {
+                    note(run, format!("The host name of {} is {route}", state.title(subject)));
+                }
+            }
+            Subject::Vm(_) | Subject::Resource(ResourceKey { kind: Kind::Volume, .. }) => {
+                await_service(run, request, subject, 0).await?
+            }
+            _ => {}
+        }
+    }
+
+    waiting(run, None);
+    Ok(())
+}
+
+async fn await_service(
+    run: &mut Run,
+    request: &Request,
+    subject: Subject,
+    extra_s: u64,
+) -> Result<(), Problem> {
+    let started_at = Instant::now();
+    let limit = WORKS_WITHIN + Duration::from_secs(extra_s);
+    let title = run.call.state.title(subject);
+    let unplaced_max = if let Subject::Vm(_) = subject { PLACED_WITHIN } else { WORKS_WITHIN };
+    let (code, why) = loop {
+        match obstacle(run, &request.purpose, subject).await {
+            None => return Ok(()),
+            Some(Obstacle::Failed(why)) => break (Code::Failed, why),
+            Some(Obstacle::Unplaced(why)) if started_at.elapsed() > unplaced_max => {
+                break (Code::NoRoom, why);
+            }
+            Some(Obstacle::Starting(why)) if started_at.elapsed() > limit => break (Code::Failed, why),
+            Some(Obstacle::Unplaced(why) | Obstacle::Starting(why)) => {
+                waiting(run, Some(terms::explanation(&title, &why).into()))
+            }
+        }
+
+        sleep(POLL_INTERVAL).await;
+        data::renew(run).await?;
+    };
+
+    let detail = texts::data_restored_but_was_not(&title, &why);
+    Err(Problem::new(code, detail).remedy(match request.purpose {
+        Purpose::Proof => "Examine a copy, which --as creates: scpctl restore --help".into(),
+        Purpose::Return | Purpose::Copy(_) => texts::restored_objects_stay_see_what().colon(&"scpctl status"),
+    }))
+}
+
+/// Returns why a service does not work. Returns `None` if it works or, except in a test restore, is not meant
+/// to run.
+async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obstacle> {
+    let state = &*run.call.state;
+    let cluster = run.call.cluster();
+    let is_proof = *purpose == Purpose::Proof;
+
+    if state.saved_object(subject).is_none() {
+        return Some(Obstacle::Failed("it was deleted meanwhile".into()));
+    }
+
+    let service = match subject {
+        Subject::Vm(id) => {
+            let vm = state.compute.vms.get(&id).filter(|vm| is_proof || vm.spec.power == Power::Running)?;
+            let Some(node) = vm.node() else {
+                return Some(Obstacle::Unplaced("no server has taken it".into()));
+            };
+            if vm.status.phase != VmPhase::Running {
+                let why = vm.status.message.clone().unwrap_or_else(|| core_texts::guest_not_running().into());
+                return Some(Obstacle::Starting(why));
+            }
+            return if is_proof { boot_obstacle(run, id, node).await } else { None };
+        }
+        Subject::Resource(key) if key.kind == Kind::App => {
+            let app = state.app(key.id).filter(|app| is_proof || app.spec.power == Power::Running)?;
+            let found = app_obstacle(app);
+            // Skip the check through the router for a test restore, which no router serves.
+            if found.is_some() || is_proof {
+                return found;
+            }
+            plan::resource(state, key, cluster.now())?
+        }
+        Subject::Resource(key) => plan::resource(state, key, cluster.now())?,
+        _ => return None,
+    };
+
+    let checked = Prober::new(cluster, state, Recency::Now).check(vec![service]).await.pop()?;
+    // A share that reports its usage is mounted, even if it is full.
+    let is_mounted = checked.usage.is_some();
+
+    // A database that refuses its clients, as a read-only one does, is restored as it was.
+    let is_refusing = checked.verdict.cause.as_ref().is_some_and(is_refusal);
+    let works = checked.result.answers || is_mounted || is_refusing;
+    (!works).then_some(Obstacle::Starting(checked.result.reason))
+}
+
+fn is_refusal(cause: &Cause) -> bool {
+    match cause {
+        Cause::Planned(_, interrupted) => is_refusal(interrupted),
+        other => matches!(other, Cause::DatabaseRefuses(_)),
+    }
+}
+
+fn app_obstacle(app: AppRecord<'_>) -> Option<Obstacle> {
+    let instances = &app.status.instances;
+    Some(match &app.status.failures {
+        _ if instances.values().any(|instance| matches!(instance.run, InstanceRun::Healthy(_))) => {
+            return None;
+        }
+        _ if app.status.newest().is_none() => Obstacle::Failed(texts::first_release_has_failed().into()),
+        Some(failures) if failures.count >= FAILURES_MAX => Obstacle::Failed(failures.why.clone()),
+        Some(failures) => Obstacle::Starting(failures.why.clone()),
+        None if instances.is_empty() => Obstacle::Unplaced("no server has taken its instance".into()),
+        None => Obstacle::Starting(texts::has_not_passed_health_check().into()),
+    })
+}
+
+async fn boot_obstacle(run: &Run, vm: VmId, node: NodeId) -> Option<Obstacle> {
+    let cluster: &(dyn Cluster + 'static) = &*run.call.server.shared.cluster;
+    let answers = cluster
+        .connect(vm, SSH_PORT)
+        .await
+        .err()
+        .is_none_or(|error| error.to_string().contains("Connection refused"));
+    let stats = cluster.call(node, GetVmStats { vm }, QUICK).await.unwrap_or_default();
+
+    // If the guest does not answer, count it as booted only if it has both sent packets and written to disk.
+    // Either alone is not enough: firmware can request an address, and a boot loader can write.
+    let sign = if answers {
+        "it answers on the network"
+    } else if stats.net_tx_bytes > 0 && stats.disk_write_bytes > 0 {
+        "it uses the network, and writes to its disk"
+    } else {
+        let agent = (node, Target::GuestAgent(vm));
+        let evidence = Prober::new(cluster, &run.call.state, Recency::Now).gather(vec![agent.clone()]).await;
+        if evidence.get(&agent) != Some(&Outcome::Passed) {
+            let why = "it runs, but neither the network nor qemu-guest-agent shows that its guest has booted";
+            return Some(Obstacle::Starting(why.into()));
+        }
+        "its guest agent answers"
+    };
+
+    note(run, format!("The VM has booted: {sign}."));
+    None
+}

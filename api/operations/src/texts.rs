@@ -1,0 +1,61 @@
+//! The failures and notes of operations.
+
+scp_model::catalogue! {
+    see_state() = "See its state";
+    app_has_no_snapshot_release(name) = "app {name} has no snapshot of that release on a server that is up";
+    persistent_application_keeps_snapshots_from() = "a persistent application keeps the snapshots from before its last three pushes, for seven days";
+    restore_backup_instead() = "Restore a backup instead";
+    app_rolling_out_release(name) = "app {name} is rolling out a release";
+
+    has_no_intact_backup_for() = "it has no intact backup for the chosen time and target";
+
+    uses_which_backups_time_lack(detail, value) = "it uses {detail} {value}, which the backups of that time lack";
+    cannot_be_copied(detail) = "{detail} cannot be copied";
+    choose_another_backup_with_or() = "Choose another backup with --to or --from";
+    database_has_users_passwords_inner(name) = "Database {name} has the users, passwords and inner databases of its original";
+    vm_stays_stopped_because_would(name) = "VM {name} stays stopped, because it would run the jobs of its original";
+    app_does_not_get_worker(name, worker) = "App {name} does not get the worker {worker}. A push adds it again";
+    app_stays_stopped_because_services(name) = "App {name} stays stopped, because its services may repeat the original's jobs and mail";
+    app_does_not_get_cron(name, job, detail) = "App {name} does not get the cron job {job} ({detail})";
+    warning_app_stays_stopped_has(name) = "warning: app {name} stays stopped: it has no bound database, so it may write to its original's. Check its settings, then";
+    app_reaches_databases_at_localhost(name) = "App {name} reaches its databases at localhost. The addresses of the original databases are blocked";
+    trash_has_as_was_at(title) = "The trash has {title} as it was at its deletion";
+    warning_public_as_in_backup(title) = "warning: {title} is public, as in its backup. If it became staff-only later, set --staff-group or --staff-network again";
+
+    choose_another_name_with_as() = "Choose another name with --as";
+
+    backup_cannot_be_read() = "the backup cannot be read";
+    restored_data_cannot_be_stored() = "the restored data cannot be stored";
+    check_disks_repeat_restore() = "Check the disks, and repeat the restore";
+    volume_has_mib_had_mib(name, size_mib, saved_mib) = "volume {name} has {size_mib} MiB, and had {saved_mib} MiB in its backup";
+    restore_under_another_name_with() = "Restore it under another name, with --as";
+    free_space_or_add_disk() = "Free space, or add a disk";
+
+    backups_time_in_lack(value, detail) = "the backups of that time in {value} lack {detail}";
+    restore_needs_mib_disk_all(needs, free) = "the restore needs {needs} MiB of disk, and all servers have {free} MiB free";
+    no_server_has_mib_memory(memory_mib, disk_mib, title) = "no server has {memory_mib} MiB of memory and {disk_mib} MiB of disk free for {title}";
+    free_some_or_add_server() = "Free some, or add a server";
+
+    see_what_has_backups() = "See what has backups";
+    project_has_all_backup_could(name) = "project {name} has all that the backup could restore";
+    restore_copy() = "Restore a copy";
+
+    city_has_no_room_for(detail) = "the city has no room for the test: {detail}";
+
+    warning_exists_keeps_present_data(detail) = "warning: {detail} exists, and keeps its present data";
+    warning_not_restored_has_no(detail) = "warning: {detail} is not restored: it has no complete backup by that time";
+
+    data_restored_but_was_not(title, why) = "the data is restored, but {title} was not seen to work: {why}";
+    restored_objects_stay_see_what() = "The restored objects stay. See what does not work";
+    first_release_has_failed() = "its first release has failed";
+    has_not_passed_health_check() = "it has not passed its health check";
+
+    release_would_publish_files(number) = "release {number} would publish the files that the application has written, because its runtime or document root differs";
+    push_package_again_or_return() = "Push its package again, or return to its data too";
+    no_node_in_zone() = "no node is in this zone";
+    needed_no_size_has_disk() = "is needed: no size has a disk as large as the image";
+    has_at_most_bytes_before(user_data_bytes_max) = "has at most {user_data_bytes_max} bytes before base64";
+    upload_again() = "Upload it again";
+    operation_cancelled() = "the operation was cancelled";
+    see_by_whom() = "See by whom";
+}

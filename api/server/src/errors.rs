@@ -1,3 +1,0 @@
-//! Problems that several routes share.
-
-pub use scp_backend::internal;

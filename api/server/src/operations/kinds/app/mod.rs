@@ -1,4 +1,0 @@
-//! Operations on applications.
-
-pub(crate) mod push;
-pub(crate) mod rollback;

@@ -1,4 +1,0 @@
-//! Operations on VMs.
-
-pub(crate) mod import;
-pub(crate) mod snapshot;

@@ -1,5 +1,0 @@
-//! Operations that read or write a volume.
-
-pub(crate) mod copy_image;
-pub(crate) mod restore;
-pub(crate) mod vault_restore;

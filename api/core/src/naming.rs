@@ -45,18 +45,22 @@ impl Asked {
         }
 
         let (scope, name, kind) = match command {
-            Command::CreateDepartment(it) => (NameScope::Departments, &it.name, "department"),
-            Command::CreateProject(it) => (NameScope::Projects(it.department), &it.name, "project"),
-            Command::CreateUser(it) => (NameScope::Users, &it.name, "user"),
-            Command::CreateApiToken(it) => (NameScope::ApiTokens(it.user), &it.name, "API token"),
-            Command::CreateKeypair(it) => (NameScope::Keypairs(it.project), &it.name, "keypair"),
-            Command::CreateFlavor(it) => (NameScope::Flavors, &it.name, "flavor"),
-            Command::RegisterImage(it) => (NameScope::Images(it.project), &it.name, "image"),
-            Command::CreateImage(it) => (NameScope::Images(it.project), &it.name, "image"),
-            Command::CreateVm(it) => (NameScope::Vms(it.spec.project), &it.spec.name, "vm"),
-            Command::CreateResource(it) => {
-                let kind = it.spec.kind();
-                (NameScope::Resources(kind, it.project), &it.name, kind.word())
+            Command::CreateDepartment(create) => (NameScope::Departments, &create.name, "department"),
+            Command::CreateProject(create) => {
+                (NameScope::Projects(create.department), &create.name, "project")
+            }
+            Command::CreateUser(create) => (NameScope::Users, &create.name, "user"),
+            Command::CreateApiToken(create) => (NameScope::ApiTokens(create.user), &create.name, "API token"),
+            Command::CreateKeypair(create) => (NameScope::Keypairs(create.project), &create.name, "keypair"),
+            Command::CreateFlavor(create) => (NameScope::Flavors, &create.name, "flavor"),
+            Command::RegisterImage(register) => {
+                (NameScope::Images(register.project), &register.name, "image")
+            }
+            Command::CreateImage(create) => (NameScope::Images(create.project), &create.name, "image"),
+            Command::CreateVm(create) => (NameScope::Vms(create.spec.project), &create.spec.name, "vm"),
+            Command::CreateResource(create) => {
+                let kind = create.spec.kind();
+                (NameScope::Resources(kind, create.project), &create.name, kind.word())
             }
             _ => return None,
         };

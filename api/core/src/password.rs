@@ -47,12 +47,15 @@ pub struct Passwords {
 }
 
 /// A login's place in the queue for password hashing.
-struct Waiting<'a>(&'a Passwords, IpAddr);
+struct Waiting<'a> {
+    passwords: &'a Passwords,
+    address: IpAddr,
+}
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let mut waiting = self.0.waiting();
-        if let Some(at) = waiting.iter().position(|address| *address == self.1) {
+        let mut waiting = self.passwords.waiting();
+        if let Some(at) = waiting.iter().position(|address| *address == self.address) {
             waiting.swap_remove(at);
         }
     }
@@ -106,10 +109,12 @@ impl Passwords {
     fn enqueue(&self, address: IpAddr) -> Option<Waiting<'_>> {
         let mut waiting = self.waiting();
         let of_address = waiting.iter().filter(|other| **other == address).count();
-        (waiting.len() < WAITING_MAX && of_address < WAITING_OF_ADDRESS_MAX).then(|| {
-            waiting.push(address);
-            Waiting(self, address)
-        })
+        if waiting.len() >= WAITING_MAX || of_address >= WAITING_OF_ADDRESS_MAX {
+            return None;
+        }
+
+        waiting.push(address);
+        Some(Waiting { passwords: self, address })
     }
 
     /// Waits for a hashing slot, in the order of arrival.
@@ -173,7 +178,8 @@ mod tests {
         let flood = |host: u8| -> Vec<_> {
             (0..WAITING_MAX).filter_map(|_| passwords.enqueue([192, 0, 2, host].into())).collect()
         };
-        let (first, second) = (flood(1), flood(2));
+        let first = flood(1);
+        let second = flood(2);
         assert_eq!([first.len(), second.len(), flood(3).len()], [128, 128, 0]);
 
         drop(first);

@@ -128,7 +128,7 @@ impl Call {
                 is_public || self.allowed(Action::ImageRead, within)
             }
             Subject::Resource(key) if key.kind == Kind::Alert => {
-                self.allowed(crate::resource::actions(key.kind, self.state.project_of(subject)).0, within)
+                self.allowed(crate::resource::actions(key.kind, self.state.project_of(subject)).read, within)
             }
             Subject::Resource(key) if key.kind.about().is_of_city => true,
             Subject::Keypair(_) | Subject::Vm(_) | Subject::Resource(_) => {

@@ -47,7 +47,7 @@ pub trait Scoped: Sized {
 }
 
 macro_rules! scoped {
-    ($type:ty, $kind:literal, $id:ty, $subject:ident, $scope:ident, $area:ident.$table:ident, |$it:ident| $project:expr) => {
+    ($type:ty, $kind:literal, $id:ty, $subject:ident, $scope:ident, $area:ident.$table:ident, |$object:ident| $project:expr) => {
         const KIND: &'static str = $kind;
         type Id = $id;
 
@@ -67,7 +67,7 @@ macro_rules! scoped {
         }
 
         fn project(&self) -> ProjectId {
-            let $it = self;
+            let $object = self;
             $project
         }
     };

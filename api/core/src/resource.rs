@@ -21,7 +21,7 @@ impl Call {
             return self.find_alert(text, project);
         }
 
-        let (read, _) = actions(kind, None);
+        let read = actions(kind, None).read;
 
         // Ignore the project for city-wide kinds, because clients send their context's project with every
         // name.
@@ -60,7 +60,7 @@ impl Call {
         let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
         let find = |owner: Option<ProjectId>| {
             let found = self.state.find_resource(Kind::Alert, owner, text)?;
-            self.allowed(actions(Kind::Alert, owner).0, scope(owner)).then_some(found)
+            self.allowed(actions(Kind::Alert, owner).read, scope(owner)).then_some(found)
         };
 
         let found: Vec<&Resource> = match find(within).or_else(|| find(None)) {
@@ -93,15 +93,23 @@ pub fn floating_at<'a>(state: &'a State, text: &str) -> Option<(&'a Resource, &'
     state.each::<FloatingIp>().find(|(_, floating)| floating.address == Some(address))
 }
 
-/// The permissions needed to see and to change a resource of a project, or of the city.
-pub fn actions(kind: Kind, owner: Option<ProjectId>) -> (Action, Action) {
+/// The permissions needed to see and to change an object.
+pub struct Actions {
+    pub read: Action,
+    pub manage: Action,
+}
+
+/// The permissions for a resource of a project, or of the city.
+pub fn actions(kind: Kind, owner: Option<ProjectId>) -> Actions {
     match (kind, kind.about().is_of_city) {
         // Even reading alerts needs the right to manage them, because webhook URLs are secrets.
-        (Kind::Alert, _) if owner.is_some() => (Action::ResourceManage, Action::ResourceManage),
-        (Kind::Alert, _) => (Action::AlertManage, Action::AlertManage),
-        (Kind::Treaty, _) => (Action::CityResourceRead, Action::TreatyManage),
-        (_, true) => (Action::CityResourceRead, Action::CityResourceManage),
-        (_, false) => (Action::ResourceRead, Action::ResourceManage),
+        (Kind::Alert, _) if owner.is_some() => {
+            Actions { read: Action::ResourceManage, manage: Action::ResourceManage }
+        }
+        (Kind::Alert, _) => Actions { read: Action::AlertManage, manage: Action::AlertManage },
+        (Kind::Treaty, _) => Actions { read: Action::CityResourceRead, manage: Action::TreatyManage },
+        (_, true) => Actions { read: Action::CityResourceRead, manage: Action::CityResourceManage },
+        (_, false) => Actions { read: Action::ResourceRead, manage: Action::ResourceManage },
     }
 }
 

@@ -100,8 +100,9 @@ impl Throttle {
     /// Like [`Throttle::attempt`], but does not count an attempt.
     pub fn check(&self, user: &str, address: IpAddr) -> Result<(), Duration> {
         let table = self.table.lock().expect("nothing panics while it holds this lock");
-        let left =
-            table.get(&key(user, address)).map(|it| it.wait(&self.backoff).saturating_sub(it.last.elapsed()));
+        let left = table
+            .get(&key(user, address))
+            .map(|entry| entry.wait(&self.backoff).saturating_sub(entry.last.elapsed()));
         left.filter(|left| !left.is_zero()).map_or(Ok(()), Err)
     }
 

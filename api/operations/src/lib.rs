@@ -87,9 +87,9 @@ impl<S: Sync> FromRequestParts<S> for Prefer {
 /// workflow is marked after its steps return.
 fn execute<'a>(run: &'a mut Run, work: &'a Work) -> BoxFuture<'a, Result<(), Problem>> {
     match work {
-        Work::CopyImage(it) => Box::pin(kinds::volume::copy_image::execute(run, it)),
-        Work::SnapshotVm(it) => Box::pin(kinds::vm::snapshot::execute(run, it)),
-        Work::Workflow(it) => Box::pin(workflow::execute(run, it)),
+        Work::CopyImage(copy) => Box::pin(kinds::volume::copy_image::execute(run, copy)),
+        Work::SnapshotVm(saved_vm) => Box::pin(kinds::vm::snapshot::execute(run, saved_vm)),
+        Work::Workflow(saved_workflow) => Box::pin(workflow::execute(run, saved_workflow)),
     }
 }
 

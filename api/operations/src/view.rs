@@ -49,13 +49,13 @@ pub fn phase(operation: &Operation) -> v1::OperationPhase {
 
 fn kind(work: &Work) -> &'static str {
     match work {
-        Work::CopyImage(it) => match it.source {
+        Work::CopyImage(copy) => match copy.source {
             CopySource::Volume(_) => "volume_snapshot",
             CopySource::Backup(_) => "volume_restore",
             CopySource::City(_) => "image_pull",
         },
-        Work::SnapshotVm(it) => it.backup.map_or("vm_snapshot", |_| "vm_restore"),
-        Work::Workflow(it) => it.kind.name(),
+        Work::SnapshotVm(snapshot) => snapshot.backup.map_or("vm_snapshot", |_| "vm_restore"),
+        Work::Workflow(workflow) => workflow.kind.name(),
     }
 }
 

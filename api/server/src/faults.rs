@@ -164,7 +164,8 @@ fn mended(body: &Value, Fault { place, message }: &Fault, parser: &mut Parser<'_
     let known_word = message.split('`').nth(3).map(|word| json!(word));
     let of_each_kind = [json!(""), json!(0), json!(false), json!([]), json!({})];
     let stand_ins = known_word.into_iter().chain(of_each_kind).map(Some).chain([None]);
-    let mut stand_ins = stand_ins.filter(|it| it.is_none() || !message.starts_with("unknown field"));
+    let mut stand_ins =
+        stand_ins.filter(|stand_in| stand_in.is_none() || !message.starts_with("unknown field"));
 
     stand_ins.find_map(|stand_in| {
         let mut body = body.clone();
@@ -221,7 +222,7 @@ mod tests {
     fn told<T: DeserializeOwned>(body: Value) -> Vec<String> {
         all(body, &mut parser_into::<T>(&mut None))
             .into_iter()
-            .map(|it| format!("{} {}", it.field, it.why))
+            .map(|fault| format!("{} {}", fault.field, fault.why))
             .collect()
     }
 

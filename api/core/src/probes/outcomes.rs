@@ -119,10 +119,11 @@ impl Outcomes {
 
     /// The finding about one way to a service; `None` if that way could not be tried.
     fn way(&self, state: &State, probe: &Probe) -> Option<Finding> {
-        match (&probe.1, self.get(probe)?) {
+        let (node, target) = probe;
+        match (target, self.get(probe)?) {
             (_, Outcome::OutOfReach) => None,
             (Target::Application { .. }, Outcome::Failed(_)) => {
-                Some(Finding::Failed(Cause::RouterCutOff(node_reference(state, probe.0).name)))
+                Some(Finding::Failed(Cause::RouterCutOff(node_reference(state, *node).name)))
             }
             _ => Some(self.finding(state, probe)),
         }

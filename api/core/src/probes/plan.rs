@@ -110,7 +110,7 @@ fn application(state: &State, app: AppRecord<'_>, now: Timestamp) -> Option<Serv
     for dependency in &mut service.dependencies {
         dependency.ways.clear();
         if let Ok(probes) = &mut dependency.probes {
-            probes.retain(|probe| !matches!(probe.1, Target::Entrance { .. }));
+            probes.retain(|(_, target)| !matches!(target, Target::Entrance { .. }));
         }
     }
 

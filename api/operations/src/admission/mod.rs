@@ -34,8 +34,8 @@ pub fn may_mount_foreign(call: &Call) -> Result<(), Problem> {
 /// receives that name's traffic and a trusted certificate for it.
 pub fn may_take_hosts(call: &Call, command: &Command) -> Result<(), Problem> {
     let spec = match command {
-        Command::CreateResource(it) => &it.spec,
-        Command::ChangeResource(it) => &it.spec,
+        Command::CreateResource(create) => &create.spec,
+        Command::ChangeResource(change) => &change.spec,
         _ => return Ok(()),
     };
 

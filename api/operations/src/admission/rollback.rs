@@ -44,7 +44,7 @@ fn choose(
     let list = format!("scpctl app releases {name}");
     let mut were_live = record.status.releases.iter().rev().filter(|(_, release)| release.phase.was_live());
     if number != 0 {
-        let found = were_live.find(|(it, _)| **it == number);
+        let found = were_live.find(|(candidate, _)| **candidate == number);
         let missing = || format!("release {number} was never live, or is not kept: {list}");
         return found.map(|(_, release)| (number, restored(state, now, release))).ok_or_else(missing);
     }

@@ -209,7 +209,7 @@ impl Adapter<'_> {
     fn unbridge(&self, subject: Subject, subnet: &mut Subnet) {
         let network = self.saved(Kind::Network, subnet.network).map(|record| &record.spec);
         if subnet.range.is_ipv4()
-            && matches!(network, Some(SavedSpec::Resource(Spec::Network(it))) if it.external.is_some())
+            && matches!(network, Some(SavedSpec::Resource(Spec::Network(saved))) if saved.external.is_some())
         {
             let number = self.ids.range(..subject).count() as u8;
             let range =
@@ -230,9 +230,9 @@ impl Adapter<'_> {
         for resource in state.resources_and_trash_of(Kind::Database) {
             let Spec::Database(Database { addresses, outside, .. }) = &resource.spec else { continue };
             let is_original = resource.project == Some(self.request.project)
-                && state
-                    .restorer_of(Subject::Resource(resource.key()))
-                    .is_none_or(|it| it.id != self.operation && !it.work.is(OperationKind::BackupProof));
+                && state.restorer_of(Subject::Resource(resource.key())).is_none_or(|other| {
+                    other.id != self.operation && !other.work.is(OperationKind::BackupProof)
+                });
             if is_original && !self.is_proof() {
                 all.extend(addresses.iter().copied().filter(|_| self.shares_networks()));
                 all.extend(outside.as_ref().and_then(|outside| outside.address).map(IpAddr::V4));
@@ -309,7 +309,7 @@ impl Adapter<'_> {
         let state = &self.run.call.state;
         let subject = record.subject;
         let title = title(record);
-        let source = self.loaded.sources.get(&subject).map(|it| &it.0.backup);
+        let source = self.loaded.sources.get(&subject).map(|(source, _)| &source.backup);
 
         if state.project_of(subject) == Some(self.request.project) {
             record.class = state.residency.data_classes.get(&subject).copied();
@@ -427,14 +427,14 @@ impl Adapter<'_> {
         let network = |id| self.id(Kind::Network, id);
         let port = |id| self.id(Kind::Port, id);
         match spec {
-            Spec::Subnet(it) => it.network = network(it.network),
+            Spec::Subnet(subnet) => subnet.network = network(subnet.network),
             Spec::Router(router) => {
                 router.networks = self.ids(Kind::Network, &router.networks);
                 let interfaces = take(&mut router.options.interfaces).into_iter();
                 router.options.interfaces =
                     interfaces.map(|(subnet, at)| (self.id(Kind::Subnet, subnet), at.map(port))).collect();
             }
-            Spec::SecurityGroup(it) => self.replace_peers(it),
+            Spec::SecurityGroup(group) => self.replace_peers(group),
             Spec::Port(port) => {
                 (port.network, port.groups) =
                     (network(port.network), self.ids(Kind::SecurityGroup, &port.groups))
@@ -451,7 +451,7 @@ impl Adapter<'_> {
                 volume.image = volume.image.map(|id| self.image(id));
                 volume.share.iter_mut().for_each(|share| share.network = share.network.map(network));
             }
-            Spec::Database(it) => it.network = it.network.map(network),
+            Spec::Database(database) => database.network = database.network.map(network),
             Spec::App(app) => {
                 app.network = app.network.map(network);
                 app.groups = app.groups.as_ref().map(|all| self.ids(Kind::SecurityGroup, all));

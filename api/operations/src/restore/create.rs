@@ -56,9 +56,9 @@ fn is_optional(record: &SavedRecord) -> bool {
     match &record.spec {
         SavedSpec::Project(_) | SavedSpec::Vm { .. } => false,
         SavedSpec::Keypair(_) => true,
-        SavedSpec::Image(it) => !it.is_archive,
-        SavedSpec::Resource(it) => matches!(
-            it.kind(),
+        SavedSpec::Image(image) => !image.is_archive,
+        SavedSpec::Resource(spec) => matches!(
+            spec.kind(),
             Kind::Router
                 | Kind::FloatingIp
                 | Kind::LoadBalancer
@@ -126,15 +126,17 @@ fn annotated(saved: &Annotations) -> Box<AnnotationChange> {
 /// The addresses and host names by which clients know a resource.
 fn addresses(spec: &Spec) -> Vec<String> {
     let (inner, other) = match spec {
-        Spec::Port(it) => (Some(&it.addresses), None),
-        Spec::Database(it) => (Some(&it.addresses), it.outside.as_ref().and_then(|outside| outside.address)),
-        Spec::Volume(it) => (None, it.share.and_then(|share| share.address)),
-        Spec::FloatingIp(it) => (None, it.address),
+        Spec::Port(port) => (Some(&port.addresses), None),
+        Spec::Database(database) => {
+            (Some(&database.addresses), database.outside.as_ref().and_then(|outside| outside.address))
+        }
+        Spec::Volume(volume) => (None, volume.share.and_then(|share| share.address)),
+        Spec::FloatingIp(floating) => (None, floating.address),
         _ => (None, None),
     };
 
     let mut all: Vec<String> = inner.into_iter().flatten().map(ToString::to_string).collect();
-    all.extend(other.map(|it| it.to_string()));
+    all.extend(other.map(|address| address.to_string()));
 
     if let Some(site) = spec.site() {
         all.extend(site.routes.iter().map(ToString::to_string).chain(site.subdomain.clone()));
@@ -381,7 +383,10 @@ impl Creation {
                 addresses(saved).into_iter().filter(|address| !present.contains(address)).collect()
             }
             (Subject::Vm(id), SavedSpec::Vm { control, .. }) => {
-                let devices = state.volumes_of(id).map(|it| it.0).chain(state.ports_of(id).map(|it| it.0));
+                let devices = state
+                    .volumes_of(id)
+                    .map(|(volume, _)| volume)
+                    .chain(state.ports_of(id).map(|(port, _)| port));
                 let present: Vec<ResourceKey> = devices.map(|device| device.key()).collect();
                 let missing = control.devices.iter().filter(|device| !present.contains(device));
                 missing.map(|device| state.title(Subject::Resource(*device))).collect()

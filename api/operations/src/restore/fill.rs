@@ -258,7 +258,7 @@ fn check_total(trial: &Call, fills: &[Fill]) -> Result<(), Problem> {
     let data_mib = fills.iter().map(|fill| fill.data_bytes).sum::<u64>().div_ceil(1 << 20);
     let totals =
         [(sizes.sum::<u64>(), unreserved), (data_mib, measured.sum::<Option<u64>>().unwrap_or(u64::MAX))];
-    let Some((needs, free)) = totals.into_iter().find(|it| fills.len() > 1 && it.0 > it.1) else {
+    let Some((needs, free)) = totals.into_iter().find(|(needs, free)| fills.len() > 1 && needs > free) else {
         return Ok(());
     };
 

@@ -228,6 +228,6 @@ impl Loaded {
 
     /// The size of the largest backup.
     pub fn data_bytes(&self) -> u64 {
-        self.sources.values().map(|it| it.0.entry.backup.data_bytes).max().unwrap_or(0)
+        self.sources.values().map(|(source, _)| source.entry.backup.data_bytes).max().unwrap_or(0)
     }
 }

@@ -100,7 +100,7 @@ impl Selection {
 
     /// The id that an object has in the backups.
     pub fn original(&self, present: Subject) -> Subject {
-        self.ids.iter().find(|it| *it.1 == present).map_or(present, |it| *it.0)
+        self.ids.iter().find(|(_, new)| **new == present).map_or(present, |(old, _)| *old)
     }
 }
 
@@ -191,7 +191,7 @@ impl Selector<'_> {
         let is_present = match &record.spec {
             _ if record.is_service() => state.saved_object(subject).is_some(),
             SavedSpec::Image(saved) => matches!(subject, Subject::Image(id)
-                if state.compute.images.get(&id).is_some_and(|it| saved.is_archive || !it.is_deleted)),
+                if state.compute.images.get(&id).is_some_and(|image| saved.is_archive || !image.is_deleted)),
             _ => true,
         };
 
@@ -199,9 +199,9 @@ impl Selector<'_> {
             _ if record.made_for.is_some() || record.is_service() && !self.request.is_of_project() => None,
             SavedSpec::Project(_) => None,
             SavedSpec::Keypair(_) => Some(NameScope::Keypairs(project)),
-            SavedSpec::Image(it) => (!it.is_archive).then_some(NameScope::Images(project)),
+            SavedSpec::Image(image) => (!image.is_archive).then_some(NameScope::Images(project)),
             SavedSpec::Vm { .. } => Some(NameScope::Vms(project)),
-            SavedSpec::Resource(it) => Some(NameScope::Resources(it.kind(), Some(project))),
+            SavedSpec::Resource(spec) => Some(NameScope::Resources(spec.kind(), Some(project))),
         };
 
         let itself = (is_present && state.project_of(subject) == Some(project)).then_some(subject);

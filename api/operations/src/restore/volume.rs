@@ -221,8 +221,11 @@ mod tests {
 
     async fn offsets(cursor: u64, length: u64) -> io::Result<Vec<u64>> {
         let pieces = [vec![1_u8], vec![0; 2 * BLOCK_BYTES as usize], vec![2]]
-            .map(|it| io::Result::Ok(Bytes::from(it)));
-        without_zeros(Box::pin(stream::iter(pieces)), cursor, length).map_ok(|it| it.0).try_collect().await
+            .map(|piece| io::Result::Ok(Bytes::from(piece)));
+        without_zeros(Box::pin(stream::iter(pieces)), cursor, length)
+            .map_ok(|(extent, _)| extent)
+            .try_collect()
+            .await
     }
 
     #[tokio::test]

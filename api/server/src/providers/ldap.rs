@@ -79,8 +79,18 @@ impl Entry {
     /// Returns an attribute's values, both text and binary. A binary value that happens to be UTF-8 arrives
     /// among the text values.
     fn values(&self, name: &str) -> Vec<&[u8]> {
-        let texts = self.0.attrs.iter().filter(|it| it.0.eq_ignore_ascii_case(name)).flat_map(|it| it.1);
-        let binary = self.0.bin_attrs.iter().filter(|it| it.0.eq_ignore_ascii_case(name)).flat_map(|it| it.1);
+        let texts = self
+            .0
+            .attrs
+            .iter()
+            .filter(|(key, _)| key.eq_ignore_ascii_case(name))
+            .flat_map(|(_, values)| values);
+        let binary = self
+            .0
+            .bin_attrs
+            .iter()
+            .filter(|(key, _)| key.eq_ignore_ascii_case(name))
+            .flat_map(|(_, values)| values);
         texts.map(String::as_bytes).chain(binary.map(Vec::as_slice)).collect()
     }
 
@@ -211,7 +221,7 @@ impl Connection {
             base: settings.base.clone(),
             group_base: settings.group_base.clone(),
             user_filter: settings.user_filter.clone(),
-            mapped: settings.roles.iter().map(|it| it.0.clone()).collect(),
+            mapped: settings.roles.iter().map(|(group, _)| group.clone()).collect(),
         };
 
         let account = &settings.account;

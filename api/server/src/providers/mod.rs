@@ -94,16 +94,24 @@ impl Opened {
 }
 
 pub(crate) fn find<'a>(state: &'a State, name: &str) -> Result<(&'a Name, &'a Provider), Problem> {
-    let found = state.providers().find(|it| it.0.as_str() == name);
+    let found = state.providers().find(|(known, _)| known.as_str() == name);
     found.ok_or_else(|| Problem::not_found("directory", name))
 }
 
 pub(crate) fn ldap_names(state: &State) -> Vec<String> {
-    state.providers().filter(|it| it.1.issuer().is_none()).map(|it| it.0.to_string()).collect()
+    state
+        .providers()
+        .filter(|(_, provider)| provider.issuer().is_none())
+        .map(|(name, _)| name.to_string())
+        .collect()
 }
 
 pub(crate) fn oidc_names(state: &State) -> Vec<String> {
-    state.providers().filter(|it| it.1.issuer().is_some()).map(|it| it.0.to_string()).collect()
+    state
+        .providers()
+        .filter(|(_, provider)| provider.issuer().is_some())
+        .map(|(name, _)| name.to_string())
+        .collect()
 }
 
 /// What a provider reports about an active account.

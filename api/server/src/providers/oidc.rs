@@ -48,7 +48,7 @@ fn derived(purpose: &str, pending: &str) -> String {
 }
 
 pub(crate) fn parameter(query: &str, name: &str) -> Option<String> {
-    form_urlencoded::parse(query.as_bytes()).find(|it| it.0 == name).map(|it| it.1.into_owned())
+    form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
 }
 
 /// The authorization code in a callback's query, if this browser has started the login.
@@ -109,7 +109,9 @@ fn groups_of(claims: &Value, claim: &str) -> BTreeSet<String> {
         // Google lists no groups, but vouches for the Workspace domain.
         "" if claims["iss"] == GOOGLE => vec![&claims["hd"]],
         "" => vec![&claims["groups"], &claims["roles"]],
-        path => vec![claims.get(path).unwrap_or_else(|| path.split('.').fold(claims, |it, key| &it[key]))],
+        path => {
+            vec![claims.get(path).unwrap_or_else(|| path.split('.').fold(claims, |parent, key| &parent[key]))]
+        }
     };
 
     let items = values

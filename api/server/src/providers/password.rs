@@ -64,8 +64,8 @@ mod tests {
             let text = |name: &str| {
                 attributes
                     .iter()
-                    .find(|pair| pair.0 == name)
-                    .map(|pair| pair.1.to_owned())
+                    .find(|(key, _)| *key == name)
+                    .map(|&(_, value)| value.to_owned())
                     .unwrap_or_default()
             };
             assert_eq!(changed_at(text), Timestamp(expected_ms), "{attributes:?}");

@@ -142,7 +142,7 @@ pub(crate) async fn check_exclusions(state: &State, provider: &Opened, now: Time
 
         let groups =
             connection.recheck(&link.subject, now).await?.map(|person| person.groups).unwrap_or_default();
-        if provider.settings.roles.iter().any(|it| groups.contains(&it.0)) {
+        if provider.settings.roles.iter().any(|(group, _)| groups.contains(group)) {
             outcome = Ok(());
             includes_anybody = true;
         } else if has_token {

@@ -156,7 +156,9 @@ async fn conclude<'a>(
     let cluster = &*server.shared.cluster;
     let enabled = first_factor.and_then(|()| user.filter(|user| user.enabled).ok_or_else(login_failed));
     let checked = match enabled {
-        Ok(user) => codes.check(cluster, user, login.code.as_deref(), address).await.map(|it| (user, it)),
+        Ok(user) => {
+            codes.check(cluster, user, login.code.as_deref(), address).await.map(|standing| (user, standing))
+        }
         Err(problem) => Err(problem),
     };
 

@@ -70,7 +70,7 @@ pub fn may_annotate(call: &Call, subject: Subject) -> Result<(), Problem> {
         Subject::Vm(_) => call.may(Action::VmManage, owner),
         Subject::Keypair(_) => call.may(Action::KeypairManage, owner),
         Subject::Resource(key) => {
-            call.may(resource::actions(key.kind, call.state.project_of(subject)).1, owner)
+            call.may(resource::actions(key.kind, call.state.project_of(subject)).manage, owner)
         }
         Subject::Image(id) => match call.state.compute.images.get(&id).map(|image| image.visibility) {
             Some(Visibility::Public) => call.may(Action::ImagePublish, owner),

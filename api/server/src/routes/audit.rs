@@ -62,7 +62,8 @@ fn is_about(entry: &AuditEntry, object: &str) -> bool {
 }
 
 fn is_by(entry: &AuditEntry, user: &str) -> bool {
-    if matches!(&entry.proposal.command, Command::RecordAttempt(it) if it.who.as_deref() == Some(user)) {
+    if matches!(&entry.proposal.command, Command::RecordAttempt(record) if record.who.as_deref() == Some(user))
+    {
         return true;
     }
 
@@ -241,7 +242,9 @@ fn lost(state: &State, checks: &[&AuditCheck]) -> Vec<(u64, u64)> {
     let mut lost = vec![(after, u64::MAX)];
     for check in checks {
         let pairs = lost.iter().flat_map(|lost| check.missing.iter().map(move |gap| (lost, gap)));
-        let common = pairs.map(|(lost, gap)| (lost.0.max(gap.0), lost.1.min(gap.1)));
+        let common = pairs.map(|(&(lost_after, lost_before), &(gap_after, gap_before))| {
+            (lost_after.max(gap_after), lost_before.min(gap_before))
+        });
         lost = common.filter(|(after, before)| after + 1 < *before).collect();
     }
     lost

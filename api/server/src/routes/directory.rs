@@ -30,29 +30,39 @@ fn summary(state: &State, registered: &Registered) -> String {
 
     let user = |id| state.display_name(Subject::User(id));
     let (text, is_enabled) = match &registered.entry {
-        Entry::Domain(it) => (it.name.clone(), it.enabled),
-        Entry::Region(it) => (it.description.clone().unwrap_or_default(), true),
-        Entry::Service(it) => {
-            (it.name.iter().fold(it.r#type.clone(), |kind, name| format!("{name} ({kind})")), it.enabled)
-        }
-        Entry::Endpoint(it) => {
-            (format!("{} {} {}", name(EntryKind::Service, &it.service_id), it.interface, it.url), it.enabled)
-        }
-        Entry::Role(it) => (it.name.clone(), true),
-        Entry::Group(it) => (it.name.clone(), true),
-        Entry::Membership(it) => {
-            (format!("{} in {}", user(it.user_id), name(EntryKind::Group, &it.group_id)), true)
-        }
-        Entry::Assignment(it) => {
-            let holder = match &it.holder {
+        Entry::Domain(domain) => (domain.name.clone(), domain.enabled),
+        Entry::Region(region) => (region.description.clone().unwrap_or_default(), true),
+        Entry::Service(service) => (
+            service.name.iter().fold(service.r#type.clone(), |kind, name| format!("{name} ({kind})")),
+            service.enabled,
+        ),
+        Entry::Endpoint(endpoint) => (
+            format!(
+                "{} {} {}",
+                name(EntryKind::Service, &endpoint.service_id),
+                endpoint.interface,
+                endpoint.url
+            ),
+            endpoint.enabled,
+        ),
+        Entry::Role(role) => (role.name.clone(), true),
+        Entry::Group(group) => (group.name.clone(), true),
+        Entry::Membership(membership) => (
+            format!("{} in {}", user(membership.user_id), name(EntryKind::Group, &membership.group_id)),
+            true,
+        ),
+        Entry::Assignment(assignment) => {
+            let holder = match &assignment.holder {
                 Holder::User(id) => format!("user {}", user(*id)),
                 Holder::Group(id) => format!("group {}", name(EntryKind::Group, id)),
             };
-            let project = state.display_name(Subject::Project(it.project_id));
-            (format!("{holder} is {} in {project}", name(EntryKind::Role, &it.role_id)), true)
+            let project = state.display_name(Subject::Project(assignment.project_id));
+            (format!("{holder} is {} in {project}", name(EntryKind::Role, &assignment.role_id)), true)
         }
-        Entry::Policy(it) => (it.r#type.clone(), true),
-        Entry::Credential(it) => (format!("{} of {}", it.r#type, user(it.user_id)), !registered.is_suspended),
+        Entry::Policy(policy) => (policy.r#type.clone(), true),
+        Entry::Credential(credential) => {
+            (format!("{} of {}", credential.r#type, user(credential.user_id)), !registered.is_suspended)
+        }
     };
 
     if is_enabled { text } else { format!("{text}, disabled") }

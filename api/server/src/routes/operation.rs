@@ -37,7 +37,7 @@ use crate::{
 /// role in the image's project.
 fn is_own_public_image(call: &Call, operation: &Operation) -> bool {
     view::is_own(call, operation)
-        && matches!(&operation.work, Work::CopyImage(it) if call.allowed(Action::ImagePublish, Scope::Project(it.project)))
+        && matches!(&operation.work, Work::CopyImage(copy) if call.allowed(Action::ImagePublish, Scope::Project(copy.project)))
 }
 
 fn is_visible(call: &Call, operation: &Operation) -> bool {
@@ -147,7 +147,7 @@ pub(crate) async fn cancel_operation(mut call: Call, Path(id): Path<String>) -> 
             Err(Problem::new(Code::WrongState, "the operation has already succeeded")
                 .remedy(format!("See what it has created: scpctl operation show {id}")))
         }
-        it @ Operation { id, phase: OperationPhase::Running, .. } if !it.may_cancel() => {
+        running @ Operation { id, phase: OperationPhase::Running, .. } if !running.may_cancel() => {
             Err(Problem::new(Code::WrongState, texts::operation_can_no_longer_be())
                 .remedy(format!("Wait for its end: scpctl operation wait {id}")))
         }

@@ -67,23 +67,23 @@ fn mapped_role(call: &Call, mapping: &v1::GroupRole) -> Result<(String, MappedRo
     Ok((group, role))
 }
 
-fn shown(state: &State, name: &Name, it: &Provider) -> v1::LoginDirectory {
+fn shown(state: &State, name: &Name, provider: &Provider) -> v1::LoginDirectory {
     let exists = |role: MappedRole| !matches!(role, MappedRole::Project(id, _) if !state.tenancy.projects.contains_key(&id));
     v1::LoginDirectory {
         name: name.to_string(),
-        urls: it.urls.clone(),
-        ca: it.ca.clone(),
-        account: it.account.clone(),
-        base: it.base.clone(),
-        group_base: it.group_base.clone(),
-        user_filter: it.user_filter.clone(),
-        groups_claim: it.groups_claim.clone(),
-        redirect_uri: it.issuer().map(|_| redirect_uri(it)),
-        has_second_factor: it.has_second_factor,
-        roles: it
+        urls: provider.urls.clone(),
+        ca: provider.ca.clone(),
+        account: provider.account.clone(),
+        base: provider.base.clone(),
+        group_base: provider.group_base.clone(),
+        user_filter: provider.user_filter.clone(),
+        groups_claim: provider.groups_claim.clone(),
+        redirect_uri: provider.issuer().map(|_| redirect_uri(provider)),
+        has_second_factor: provider.has_second_factor,
+        roles: provider
             .roles
             .iter()
-            .filter(|it| exists(it.1))
+            .filter(|(_, role)| exists(*role))
             .map(|(group, role)| group_role(state, group, *role))
             .collect(),
         users: state.users_of_provider(name).len() as u64,
@@ -202,7 +202,7 @@ fn validate(provider: &mut Provider, invalid: &mut Invalid) {
         texts::applies_only_openid_providers(),
     );
 
-    let has_domain = provider.roles.iter().any(|role| role.0.contains('\\'));
+    let has_domain = provider.roles.iter().any(|(group, _)| group.contains('\\'));
     invalid.check(is_oidc || !has_domain, "map", texts::give_group_name_without_domain());
 
     if is_oidc {

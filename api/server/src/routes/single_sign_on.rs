@@ -72,7 +72,7 @@ fn as_text(problem: Problem) -> Response {
 
 pub(crate) async fn list_login_methods(State(server): State<Server>) -> Answer {
     let state = server.shared.cluster.read(Consistency::Stale).await?.state;
-    let providers = state.providers().filter(|it| it.1.issuer().is_some());
+    let providers = state.providers().filter(|(_, provider)| provider.issuer().is_some());
     let providers =
         providers.map(|(name, provider)| (name.to_string(), provider.console_url.clone())).collect();
     Ok(Json(v1::LoginMethods { providers }).into_response())
@@ -144,7 +144,9 @@ async fn finish(server: &Server, query: &str, pending: &str, address: IpAddr) ->
 
     attempts::login(server, Some(&user), "", address, None).await;
     let login = CheckedLogin { user: &user, state, standing: Standing::Recorded };
-    Ok(token::issue(&*server.shared.cluster, &login, TOKEN_LIFETIME_S_DEFAULT, Purpose::Session).0)
+    let (session, _) =
+        token::issue(&*server.shared.cluster, &login, TOKEN_LIFETIME_S_DEFAULT, Purpose::Session);
+    Ok(session)
 }
 
 /// Derives from a command-line login's challenge the id that both its approval code and its access token have.

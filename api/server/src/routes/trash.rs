@@ -8,6 +8,7 @@ use scp_api_core::{
     call::{Answer, Call},
     invalid::Invalid,
     refusal::trash_holds_space,
+    resource::Actions,
     shared::Server,
     view::project_reference,
 };
@@ -54,10 +55,10 @@ pub(super) fn deletion(state: &State, query: &v1::DeleteQuery, for_good: Command
 }
 
 /// The permissions needed to see and to change a subject.
-fn actions(subject: Subject) -> (Action, Action) {
+fn actions(subject: Subject) -> Actions {
     match subject {
-        Subject::Vm(_) => (Action::VmRead, Action::VmManage),
-        Subject::Resource(_) => (Action::ResourceRead, Action::ResourceManage),
+        Subject::Vm(_) => Actions { read: Action::VmRead, manage: Action::VmManage },
+        Subject::Resource(_) => Actions { read: Action::ResourceRead, manage: Action::ResourceManage },
         Subject::City
         | Subject::Node(_)
         | Subject::JoinToken(_)
@@ -92,12 +93,12 @@ pub(super) fn fits_beside_trash(call: &Call, creation: &Command) -> Result<(), P
 }
 
 fn sees_entry(call: &Call, entry: &Resource) -> bool {
-    let (read, _) = actions(entry.trash_subject());
+    let read = actions(entry.trash_subject()).read;
     entry.project.is_some_and(|project| call.allowed(read, Scope::Project(project)))
 }
 
 fn may_change(call: &Call, subject: Subject) -> Result<(), Problem> {
-    call.may(actions(subject).1, call.state.project_of(subject).map_or(Scope::City, Scope::Project))
+    call.may(actions(subject).manage, call.state.project_of(subject).map_or(Scope::City, Scope::Project))
 }
 
 /// Finds an entry by id or name, among those that the caller may see.
@@ -131,10 +132,15 @@ fn addresses(spec: &Spec) -> (Option<String>, Vec<String>) {
     let (outside, inside) = match spec {
         Spec::FloatingIp(floating) => (floating.address, None),
         Spec::Port(port) => (None, Some(&port.addresses)),
-        Spec::Database(it) => (it.outside.as_ref().and_then(|outside| outside.address), Some(&it.addresses)),
+        Spec::Database(database) => {
+            (database.outside.as_ref().and_then(|outside| outside.address), Some(&database.addresses))
+        }
         _ => (None, None),
     };
-    (outside.map(|it| it.to_string()), inside.into_iter().flatten().map(ToString::to_string).collect())
+    (
+        outside.map(|address| address.to_string()),
+        inside.into_iter().flatten().map(ToString::to_string).collect(),
+    )
 }
 
 fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {

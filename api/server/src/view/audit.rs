@@ -39,8 +39,8 @@ pub(crate) fn entries(
             (Some(outcome), why)
         });
 
-        if let Command::RecordAttempt(it) = &entry.proposal.command
-            && let Attempt::Access { index, .. } = it.attempt
+        if let Command::RecordAttempt(record) = &entry.proposal.command
+            && let Attempt::Access { index, .. } = record.attempt
         {
             failures.insert(index, (item.outcome, item.refused.clone()));
         }
@@ -53,10 +53,10 @@ pub(crate) fn entries(
 
 fn outcome(entry: &AuditEntry, concealed: impl Fn(Rejection) -> Rejection) -> (AuditOutcome, Option<String>) {
     match (&entry.proposal.command, &entry.note.result) {
-        (Command::RecordAttempt(it), _) if it.failure.is_some() => match it.attempt {
-            Attempt::Access { is_refused: false, .. } => (AuditOutcome::Failed, it.failure.clone()),
+        (Command::RecordAttempt(record), _) if record.failure.is_some() => match record.attempt {
+            Attempt::Access { is_refused: false, .. } => (AuditOutcome::Failed, record.failure.clone()),
             Attempt::Access { .. } | Attempt::Login | Attempt::StaffLogin { .. } | Attempt::Request(_) => {
-                (AuditOutcome::Refused, it.failure.clone())
+                (AuditOutcome::Refused, record.failure.clone())
             }
         },
         (_, Err(rejection)) => (AuditOutcome::Refused, Some(concealed(rejection.clone()).to_string())),
@@ -176,7 +176,7 @@ fn looked(access: &RecordAccess, on: &str) -> String {
 fn verb(command: &Command) -> &'static str {
     match command {
         Command::InitCity(_) => "found",
-        Command::CreateImage(it) if it.origin.is_some() => "copy from another city",
+        Command::CreateImage(create) if create.origin.is_some() => "copy from another city",
         Command::CreateJoinToken(_)
         | Command::CreateDepartment(_)
         | Command::CreateProject(_)
@@ -206,8 +206,8 @@ fn verb(command: &Command) -> &'static str {
         Command::RevokeJoinToken(_) | Command::RevokeApiToken(_) => "revoke",
         Command::RecordApiTokenUse(_) => "begin to use",
         Command::EndSession(_) => "log out",
-        Command::SetTotp(it) => {
-            if it.secret.is_some() {
+        Command::SetTotp(change) => {
+            if change.secret.is_some() {
                 "enable TOTP of"
             } else {
                 "disable TOTP of"
@@ -221,10 +221,10 @@ fn verb(command: &Command) -> &'static str {
         Command::ChangeEgress(_) => "change egress of",
         Command::RecordVmSnapshot(_) => "take snapshot of",
         Command::RevertVm(_) => "revert",
-        Command::MigrateVm(it) => super::vm_control::migration_verb(&it.step),
+        Command::MigrateVm(migration) => super::vm_control::migration_verb(&migration.step),
         Command::AcceptReplica(_) => "accept damaged replica of",
-        Command::SetNodeSchedulable(it) => {
-            if it.schedulable {
+        Command::SetNodeSchedulable(change) => {
+            if change.schedulable {
                 "uncordon"
             } else {
                 "cordon"
@@ -234,14 +234,14 @@ fn verb(command: &Command) -> &'static str {
         Command::MarkNodeDown(_) => "declare dead",
         Command::MarkNodeUp(_) => "declare alive",
         Command::RemoveNode(_) => "remove",
-        Command::ChangeVault(it) => match it.change {
+        Command::ChangeVault(command) => match command.change {
             VaultChange::Set(_) => "set up partner backups of",
             VaultChange::Remove => "stop partner backups of",
             VaultChange::BackUp => "request a partner backup of",
             VaultChange::Restore { .. } => "request a restore from partner backups of",
             VaultChange::Host { .. } => "accept a partner's backups in",
         },
-        Command::ReportVault(it) => match it.report {
+        Command::ReportVault(change) => match change.report {
             VaultReport::Sending { .. } => "send partner backups of",
             VaultReport::BackedUp { .. } => "end a partner backup of",
             VaultReport::Removed { .. } => "confirm removal of partner backups of",
@@ -250,15 +250,15 @@ fn verb(command: &Command) -> &'static str {
             }
             VaultReport::Restored { .. } => "end a restore from partner backups of",
         },
-        Command::ChangeTarget(it) => super::backup_targets::change_verb(&it.change),
-        Command::ReportTarget(it) => super::backup_targets::report_verb(&it.report),
+        Command::ChangeTarget(command) => super::backup_targets::change_verb(&command.change),
+        Command::ReportTarget(change) => super::backup_targets::report_verb(&change.report),
         Command::SetTunnelEncryption(_) => "set tunnel encryption of",
         Command::SetRecoveryKey(_) => "set recovery code of",
         Command::DealSecret(_) => "deal secret of",
         Command::RecordAccess(_) => "look at",
         Command::RecordAttempt(_) => "attempt",
-        Command::ChangeLogins(it) => super::providers::verb(it),
-        Command::UseSecondFactor(it) if it.code == scp_model::command::UsedCode::Wrong => {
+        Command::ChangeLogins(change) => super::providers::verb(change),
+        Command::UseSecondFactor(attempt) if attempt.code == scp_model::command::UsedCode::Wrong => {
             "count wrong code of"
         }
         Command::UseSecondFactor(_) => "use second factor of",
@@ -269,16 +269,16 @@ fn verb(command: &Command) -> &'static str {
         Command::SetLegalBasis(_) => "set legal basis in",
         Command::ConfirmErasure(_) => "confirm erasure of copies outside",
         Command::SetController(_) => "set controller of",
-        Command::SetTwoPersonRule(it) => {
-            if it.approvers.is_empty() {
+        Command::SetTwoPersonRule(change) => {
+            if change.approvers.is_empty() {
                 "switch off two-person rule of"
             } else {
                 "set two-person rule of"
             }
         }
         Command::RequestApproval(_) => "request approval in",
-        Command::DecideApproval(it) => {
-            if it.agrees {
+        Command::DecideApproval(decision) => {
+            if decision.agrees {
                 "approve in"
             } else {
                 "close in"
@@ -300,8 +300,8 @@ fn verb(command: &Command) -> &'static str {
         Command::ReplacePrimary(_) => "replace primary of",
         Command::BindVm(_) => "place",
         Command::EvacuateVm(_) => "evacuate",
-        Command::SetVmPower(it) => {
-            if it.power == Power::Running {
+        Command::SetVmPower(change) => {
+            if change.power == Power::Running {
                 "start"
             } else {
                 "stop"
@@ -310,17 +310,17 @@ fn verb(command: &Command) -> &'static str {
         Command::RestoreFromTrash(_) => "restore",
         Command::PurgeFromTrash(_) => "purge",
         Command::SetTrashRetention(_) => "set trash retention of",
-        Command::SetProtection(it) => {
-            if it.is_protected {
+        Command::SetProtection(change) => {
+            if change.is_protected {
                 "protect"
             } else {
                 "unprotect"
             }
         }
-        Command::StepDatabase(it) => super::databases::step_verb(&it.step),
-        Command::ChangeOperation(it) => operation_view::verb(&it.change),
-        Command::SetDormant(it) => {
-            if it.is_dormant {
+        Command::StepDatabase(change) => super::databases::step_verb(&change.step),
+        Command::ChangeOperation(command) => operation_view::verb(&command.change),
+        Command::SetDormant(change) => {
+            if change.is_dormant {
                 "stop engines of"
             } else {
                 "start engines of"
@@ -334,22 +334,23 @@ fn verb(command: &Command) -> &'static str {
         Command::NoteLogins(_) => "record database logins of",
         Command::ServeShare(_) => "place server of",
         Command::MoveRouterAddress(_) => "move router address of",
-        Command::ChangeDirectory(it) => {
-            if it.entry.is_none() {
+        Command::ChangeDirectory(change) => {
+            if change.entry.is_none() {
                 "delete"
             } else {
-                it.version.map_or("create", |_| "change")
+                change.version.map_or("create", |_| "change")
             }
         }
         Command::RebootVm(_) => "reboot",
         Command::FillImage(_) => "upload",
-        Command::ControlVm(it) => super::vm_control::verb(&it.action),
+        Command::ControlVm(control) => super::vm_control::verb(&control.action),
         Command::Report(_) => "report from",
         Command::AddDisk(_) => "add disk to",
         Command::RemoveDisk(_) => "remove disk of",
-        Command::Amend(it) => {
-            it.command.as_ref().map_or(if it.annotations.is_some() { "annotate" } else { "label" }, verb)
-        }
+        Command::Amend(amend) => amend
+            .command
+            .as_ref()
+            .map_or(if amend.annotations.is_some() { "annotate" } else { "label" }, verb),
     }
 }
 
@@ -405,8 +406,8 @@ pub(crate) fn countersignatures(state: &State) -> Vec<v1::AuditCountersignature>
 
 fn conflict(city: &str, conflict: AuditConflict) -> Text {
     match conflict {
-        AuditConflict::Ours(it) => texts::city_audit_log_lacks_entry(&it.index, &city),
-        AuditConflict::Theirs(it) => texts::audit_log_lacks_entry_as(&city, &it.index),
+        AuditConflict::Ours(missing) => texts::city_audit_log_lacks_entry(&missing.index, &city),
+        AuditConflict::Theirs(missing) => texts::audit_log_lacks_entry_as(&city, &missing.index),
     }
 }
 

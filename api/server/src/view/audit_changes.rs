@@ -27,69 +27,76 @@ const VALUE_BYTES_MAX: usize = 200;
 pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditPrevious>) -> Vec<String> {
     let all = match (command, previous) {
         (Command::Amend(amend), _) => amended(state, amend, previous),
-        (Command::CreateUser(it), _) => {
-            let grants = it.grants.iter().map(|(project, role)| grant(state, *project, Some(*role)));
-            city_roles(&BTreeSet::new(), &it.city_roles).into_iter().chain(grants).collect()
+        (Command::CreateUser(create), _) => {
+            let grants = create.grants.iter().map(|(project, role)| grant(state, *project, Some(*role)));
+            city_roles(&BTreeSet::new(), &create.city_roles).into_iter().chain(grants).collect()
         }
-        (Command::UpdateUser(it), _) => user(state, it, previous),
-        (Command::ChangeLogins(it), _) => super::providers::changes(state, it),
-        (Command::CreateApiToken(it), _) => api_token(state, it),
-        (Command::ChangeResource(it), Some(AuditPrevious::Spec(before))) => {
+        (Command::UpdateUser(change), _) => user(state, change, previous),
+        (Command::ChangeLogins(change), _) => super::providers::changes(state, change),
+        (Command::CreateApiToken(create), _) => api_token(state, create),
+        (Command::ChangeResource(change), Some(AuditPrevious::Spec(before))) => {
             // Unwrap the spec, which is serialised as a JSON object whose only key is its kind.
             let inner = |spec: Value| spec.as_object().and_then(|object| object.values().next().cloned());
-            compared(&inner(json(before)).unwrap_or_default(), &inner(json(&it.spec)).unwrap_or_default())
+            compared(&inner(json(before)).unwrap_or_default(), &inner(json(&change.spec)).unwrap_or_default())
         }
-        (Command::CreateResource(it), _) => match &it.spec {
+        (Command::CreateResource(create), _) => match &create.spec {
             Spec::AppSettings(settings) => compared(&json(&AppSettings::default()), &json(settings)),
             _ => Vec::new(),
         },
-        (Command::ReplaceAuthority(it), _) => {
-            it.stolen.iter().map(|node| format!("remove node {node}")).collect()
+        (Command::ReplaceAuthority(change), _) => {
+            change.stolen.iter().map(|node| format!("remove node {node}")).collect()
         }
-        (Command::SetQuota(it), Some(AuditPrevious::Quota(before))) => {
-            compared(&json(before), &json(&it.quota.of(*before)))
+        (Command::SetQuota(change), Some(AuditPrevious::Quota(before))) => {
+            compared(&json(before), &json(&change.quota.of(*before)))
         }
-        (Command::SetQuota(it), _) => compared(&Value::Null, &json(&it.quota)),
-        (Command::ChangeSettings(it), _) => compared(&Value::Null, &json(it)),
-        (Command::SetOvercommit(it), _) => compared(&Value::Null, &json(&it.overcommit)),
-        (Command::SetResourceQuota(it), _) => vec![format!("{} = {}", it.kind.word(), it.limit)],
-        (Command::SetDataRules(it), _) => {
-            let classes = listed(&it.rules.classes, ",");
-            let clauses = listed(&it.rules.policy.clauses, " ");
+        (Command::SetQuota(change), _) => compared(&Value::Null, &json(&change.quota)),
+        (Command::ChangeSettings(change), _) => compared(&Value::Null, &json(change)),
+        (Command::SetOvercommit(change), _) => compared(&Value::Null, &json(&change.overcommit)),
+        (Command::SetResourceQuota(change), _) => vec![format!("{} = {}", change.kind.word(), change.limit)],
+        (Command::SetDataRules(change), _) => {
+            let classes = listed(&change.rules.classes, ",");
+            let clauses = listed(&change.rules.policy.clauses, " ");
             vec![format!("classes = {classes}"), format!("policy = {clauses}")]
         }
-        (Command::SetDataClass(it), _) => vec![format!("class = {}", listed(it.class, ""))],
-        (Command::SetLegalBasis(it), _) => {
-            vec![format!("{} = {}", it.country, it.basis.map_or("default".into(), |basis| basis.to_string()))]
+        (Command::SetDataClass(change), _) => vec![format!("class = {}", listed(change.class, ""))],
+        (Command::SetLegalBasis(change), _) => {
+            vec![format!(
+                "{} = {}",
+                change.country,
+                change.basis.map_or("default".into(), |basis| basis.to_string())
+            )]
         }
-        (Command::SetJoinApproval(it), _) => vec![format!("required = {}", it.is_required)],
-        (Command::SetTunnelEncryption(it), _) => vec![format!("encrypted = {}", it.is_on)],
-        (Command::ChangeTarget(it), _) => super::backup_targets::changes(it),
-        (Command::ChangeVault(it), _) => {
-            let details = json(&it.change).as_object().and_then(|object| object.values().next().cloned());
+        (Command::SetJoinApproval(change), _) => vec![format!("required = {}", change.is_required)],
+        (Command::SetTunnelEncryption(change), _) => vec![format!("encrypted = {}", change.is_on)],
+        (Command::ChangeTarget(change), _) => super::backup_targets::changes(change),
+        (Command::ChangeVault(command), _) => {
+            let details =
+                json(&command.change).as_object().and_then(|object| object.values().next().cloned());
             let details = details.map(|details| compared(&Value::Null, &details)).unwrap_or_default();
-            std::iter::once(format!("city = {}", it.city)).chain(details).collect()
+            std::iter::once(format!("city = {}", command.city)).chain(details).collect()
         }
-        (Command::SetTrashRetention(it), _) => vec![format!("retention_s = {}", it.retention_s)],
-        (Command::AllowDatabaseExtension(it), _) => {
-            vec![format!("{} {}", if it.is_allowed { "allow" } else { "disallow" }, it.extension)]
+        (Command::SetTrashRetention(change), _) => vec![format!("retention_s = {}", change.retention_s)],
+        (Command::AllowDatabaseExtension(change), _) => {
+            vec![format!("{} {}", if change.is_allowed { "allow" } else { "disallow" }, change.extension)]
         }
-        (Command::ChangeEgress(it), _) => {
-            let allowed = it.allow.iter().map(|allowance| format!("allow {}", json(allowance)));
-            allowed.chain(it.revoke.iter().map(|allowance| format!("revoke {}", json(allowance)))).collect()
+        (Command::ChangeEgress(change), _) => {
+            let allowed = change.allow.iter().map(|allowance| format!("allow {}", json(allowance)));
+            allowed
+                .chain(change.revoke.iter().map(|allowance| format!("revoke {}", json(allowance))))
+                .collect()
         }
-        (Command::ChangeVm(it), _) => {
-            let name = it.name.iter().map(|name| format!("name = {name}"));
-            name.chain(it.size.iter().map(|size| format!("flavor = {}", size.flavor))).collect()
+        (Command::ChangeVm(change), _) => {
+            let name = change.name.iter().map(|name| format!("name = {name}"));
+            name.chain(change.size.iter().map(|size| format!("flavor = {}", size.flavor))).collect()
         }
-        (Command::ChangeImage(it), _) => {
+        (Command::ChangeImage(command), _) => {
             let is_setting = |change: &&ImageChange| {
                 !matches!(change, ImageChange::Source(_) | ImageChange::Progress { .. })
             };
-            it.changes.iter().filter(is_setting).filter_map(|change| shown(&json(change))).collect()
+            command.changes.iter().filter(is_setting).filter_map(|change| shown(&json(change))).collect()
         }
-        (Command::CountersignAudit(it), _) => {
-            let theirs = it.witness.theirs;
+        (Command::CountersignAudit(change), _) => {
+            let theirs = change.witness.theirs;
             vec![format!("its entry {} has the hash {}", theirs.index, theirs.hash)]
         }
         _ => approval(state, command),
@@ -99,15 +106,18 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
 
 fn approval(state: &State, command: &Command) -> Vec<String> {
     match command {
-        Command::SetTwoPersonRule(it) if !it.approvers.is_empty() => {
-            let users = it.approvers.iter().map(|id| state.title(scp_model::Subject::User(*id)));
+        Command::SetTwoPersonRule(change) if !change.approvers.is_empty() => {
+            let users = change.approvers.iter().map(|id| state.title(scp_model::Subject::User(*id)));
             vec![format!("approvers = {}", listed(users, ", "))]
         }
-        Command::RequestApproval(it) => {
-            [it.need.english(), it.reason.clone()].into_iter().filter(|text| !text.is_empty()).collect()
+        Command::RequestApproval(request) => [request.need.english(), request.reason.clone()]
+            .into_iter()
+            .filter(|text| !text.is_empty())
+            .collect(),
+        Command::DecideApproval(decision) => vec![format!("request {}", decision.number)],
+        Command::OpenEmergencyAccess(access) => {
+            vec![format!("{} s", access.duration_s), access.reason.clone()]
         }
-        Command::DecideApproval(it) => vec![format!("request {}", it.number)],
-        Command::OpenEmergencyAccess(it) => vec![format!("{} s", it.duration_s), it.reason.clone()],
         _ => Vec::new(),
     }
 }

@@ -277,7 +277,7 @@ impl TargetView<'_> {
         let reports = state.nodes_up().filter_map(|node| target.reach.get(&node.id));
         let worst = reports
             .filter_map(|report| Some((report.fault.as_ref()?, report.since)))
-            .max_by_key(|it| it.0.kind);
+            .max_by_key(|(fault, _)| fault.kind);
         let (code, message) = match worst.map(|(fault, _)| (fault.kind, &fault.why)) {
             Some((TargetFaultKind::Full, why)) => ("backup_target_full", message::target_full(name, why)),
             Some((TargetFaultKind::Hung, why)) => ("backup_target_hung", message::target_hung(name, why)),
@@ -286,7 +286,7 @@ impl TargetView<'_> {
             None if now.since_ms(target.added_at) < FIRST_REACH_MS => return,
             None => ("backup_target_unreachable", message::target_without_server(name)),
         };
-        out.add_coded(code, &message, remedy).about(name).since(worst.map(|it| it.1));
+        out.add_coded(code, &message, remedy).about(name).since(worst.map(|(_, since)| since));
     }
 
     /// Returns the warning message and remedy for backup snapshots whose data is incomplete.
@@ -328,7 +328,7 @@ impl TargetView<'_> {
                 .critical();
         }
 
-        if let Some((at, count)) = status.vanished.filter(|it| now.since_ms(it.0) < VANISHED_SHOWN_MS) {
+        if let Some((at, count)) = status.vanished.filter(|(at, _)| now.since_ms(*at) < VANISHED_SHOWN_MS) {
             let remedy = match self.target.access.protection {
                 TargetProtection::Locked { .. } => {
                     texts::find_out_who_deleted_them().colon(&"scpctl backup target run NAME --undelete")

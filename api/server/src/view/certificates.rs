@@ -34,8 +34,8 @@ pub(crate) fn issued(issued: &Issued) -> v1::IssuedCertificate {
     }
 }
 
-pub(crate) fn uploaded(it: &Issued, now: Timestamp) -> v1::IssuedCertificate {
-    v1::IssuedCertificate { warnings: chain_warnings(&it.chain, now), ..issued(it) }
+pub(crate) fn uploaded(certificate: &Issued, now: Timestamp) -> v1::IssuedCertificate {
+    v1::IssuedCertificate { warnings: chain_warnings(&certificate.chain, now), ..issued(certificate) }
 }
 
 pub(super) fn wildcard(settings: &AppSettings, now: Timestamp) -> Option<v1::IssuedCertificate> {

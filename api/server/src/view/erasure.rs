@@ -195,7 +195,7 @@ fn awaited(state: &State, node: NodeId, kind: &str, name: impl ToString) -> Rema
 fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<RemainingData> {
     let held = state.residency.holdings.iter().filter(|(_, held)| held.project == Some(id));
     let left = held.filter_map(|((node, holding), held)| {
-        let it = awaited(state, *node, holding.word(), &held.name);
+        let entry = awaited(state, *node, holding.word(), &held.name);
         match holding {
             // Skip this backup, because the report already lists the backup folder that contains it.
             Holding::VolumeBackup(_) if record.removed_at.is_none() => None,
@@ -205,7 +205,7 @@ fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Rema
                 Some(RemainingData {
                     until: "until no other project uses it".into(),
                     in_progress: false,
-                    ..it
+                    ..entry
                 })
             }
             // A server deletes no images while it has an orphan (an instance unknown to the city), because
@@ -216,13 +216,13 @@ fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Rema
                 let server = node_reference(state, *node).name;
                 let until =
                     format!("until the orphans that may use it are removed: scpctl node show {server}");
-                Some(RemainingData { until, ..it })
+                Some(RemainingData { until, ..entry })
             }
             Holding::Unit(_)
             | Holding::Image(_)
             | Holding::Backup(_)
             | Holding::VolumeBackup(_)
-            | Holding::Log => Some(it),
+            | Holding::Log => Some(entry),
         }
     });
 

@@ -167,7 +167,7 @@ fn app_logs(
             let held = Held { since, project: app.project, name: app.name.clone() };
             entries.extend((since <= period.at).then(|| v1::Holding {
                 kind: if forbidden.is_some() { MAIL_QUEUE } else { APP_LOGS }.into(),
-                forbidden: forbidden.map(|it| it.to_string()),
+                forbidden: forbidden.map(|rule| rule.to_string()),
                 node: node_reference(state, node.id),
                 zone: Some(node.profile.zone.to_string()),
                 in_trash: app.is_trashed(),

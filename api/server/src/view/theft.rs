@@ -214,7 +214,7 @@ fn data_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
     let targets: Vec<String> = targets.map(ToString::to_string).collect();
     let schedules =
         state.each::<BackupSchedule>().filter(|(_, schedule)| keys.is_old_folder(schedule.repository));
-    let schedules: Vec<String> = schedules.map(|it| name(state, it.0)).collect();
+    let schedules: Vec<String> = schedules.map(|(resource, _)| name(state, resource)).collect();
 
     let converted = state.each::<Database>().filter(|(resource, database)| {
         matches!(database.encryption, Encryption::Converted | Encryption::Wrapped(_))
@@ -222,7 +222,7 @@ fn data_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
     });
 
     let mut databases = pinned(state, Kind::Database);
-    databases.extend(converted.map(|it| name(state, it.0)));
+    databases.extend(converted.map(|(resource, _)| name(state, resource)));
 
     let steps = [
         old_key(

@@ -204,7 +204,7 @@ fn warn_of_dropped(state: &State, partner: &Name, now: Timestamp, names: Names, 
         _ => None,
     });
 
-    let target = state.target_in(partner).map(|it| it.0);
+    let target = state.target_in(partner).map(|(name, _)| name);
     let saved = state.backups.repositories.iter().filter_map(|(key, repository)| {
         key.project.filter(|_| Some(&key.target) == target && !repository.catalog.is_empty())
     });

@@ -83,7 +83,9 @@ pub(super) struct Warnings {
 }
 
 /// A warning that was just added.
-pub(super) struct Added<'a>(&'a mut Warnings);
+pub(super) struct Added<'a> {
+    warnings: &'a mut Warnings,
+}
 
 impl Warnings {
     pub(super) fn add(&mut self, code: &str, message: impl Into<Text>, remedy: impl Into<Text>) -> Added<'_> {
@@ -91,55 +93,55 @@ impl Warnings {
         let message = message.into();
         let remedy = Some(remedy.into());
         self.list.push(v1::Warning { code: code.to_owned(), message, remedy, id, ..Default::default() });
-        Added(self)
+        Added { warnings: self }
     }
 
     /// Adds a warning that clients can translate.
     pub(super) fn add_coded(&mut self, code: &str, message: &Message, remedy: impl Into<Text>) -> Added<'_> {
         let mut added = self.add(code, message, remedy);
-        added.it().messages.push(message.into());
+        added.warning().messages.push(message.into());
         added
     }
 }
 
 impl Added<'_> {
-    fn it(&mut self) -> &mut v1::Warning {
-        self.0.list.last_mut().expect("it was just added")
+    fn warning(&mut self) -> &mut v1::Warning {
+        self.warnings.list.last_mut().expect("it was just added")
     }
 
     /// Distinguishes the warning from others of its kind that concern other objects.
     pub(super) fn about(mut self, what: impl Display) -> Self {
-        let it = self.it();
-        it.id = format!("{}:{what}", it.code);
+        let warning = self.warning();
+        warning.id = format!("{}:{what}", warning.code);
         self
     }
 
     /// Marks the warning as the same issue as another warning.
     pub(super) fn known_as(mut self, id: String) -> Self {
-        self.it().id = id;
+        self.warning().id = id;
         self
     }
 
     /// Shows the warning to a project's members, and sends it to the project's alerts. It must name no other project's objects.
     pub(super) fn of_project(mut self, project: Option<ProjectId>) -> Self {
-        self.it().project = project.map(|id| id.to_string());
+        self.warning().project = project.map(|id| id.to_string());
         self
     }
 
     pub(super) fn since(mut self, at: Option<Timestamp>) -> Self {
-        self.it().since = at.map(Into::into);
+        self.warning().since = at.map(Into::into);
         self
     }
 
     pub(super) fn critical(mut self) -> Self {
-        self.it().severity = v1::Severity::Critical;
+        self.warning().severity = v1::Severity::Critical;
         self
     }
 
     /// Makes the warning critical, and marks the city as degraded.
     pub(super) fn failure(self, in_short: impl Into<String>) -> Self {
         let added = self.critical();
-        added.0.failures.push(in_short.into());
+        added.warnings.failures.push(in_short.into());
         added
     }
 }

@@ -97,7 +97,7 @@ impl Plan {
             }
 
             let bindings = app.status.releases.get(&release)?.template.databases.values();
-            let databases = bindings.map(|it| (it.database, ResourceId(Uuid::now_v7()))).collect();
+            let databases = bindings.map(|binding| (binding.database, ResourceId(Uuid::now_v7()))).collect();
             let live = app.status.live?;
             let next = next_number(app);
             let at = snapshot.at;
@@ -120,7 +120,7 @@ impl Plan {
             database.is_some_and(|resource| !resource.is_trashed())
         };
 
-        if !plan.databases.iter().all(|it| exists(it.0)) {
+        if !plan.databases.iter().all(|(original, _)| exists(*original)) {
             let why = format!("had a database in release {} that is deleted", plan.release);
             return Err(refused(name, &why).remedy("Look for it in the trash: scpctl trash list"));
         }

@@ -206,7 +206,8 @@ struct Baseline {
 /// server is empty during its own check, so its faults can first appear during the next server's drain. A successful upgrade
 /// yields `None`, because it keeps no checkpoints.
 fn baseline_of_failure(call: &Call, node: NodeId) -> Option<Baseline> {
-    let upgrades = call.state.operations.all().filter(|it| it.work.is(OperationKind::CityUpgrade));
+    let upgrades =
+        call.state.operations.all().filter(|operation| operation.work.is(OperationKind::CityUpgrade));
     let started =
         upgrades.filter(|operation| operation.is_published || operation.checkpoints.contains_key("faults"));
     let saved = &started.max_by_key(|operation| operation.epoch)?.checkpoints;
@@ -297,7 +298,7 @@ impl<'a> Server<'a> {
         let client = self.host.client().await?;
         let name = &self.node.name;
         let faults = faults(client, &self.node.id).await?;
-        if let Some((_, why)) = faults.into_iter().find(|it| !baseline.faults.contains(&it.0)) {
+        if let Some((_, why)) = faults.into_iter().find(|(id, _)| !baseline.faults.contains(id)) {
             let what =
                 format!("nothing was installed: a fault remains from the upgrade that stopped at {name}");
             return Err(refused(what)
@@ -317,8 +318,12 @@ impl<'a> Server<'a> {
         let known = match host.checkpoint("faults") {
             Some(saved) => saved,
             None => {
-                let ids =
-                    faults(client, &node.id).await?.into_iter().map(|it| it.0).collect::<Vec<_>>().join(" ");
+                let ids = faults(client, &node.id)
+                    .await?
+                    .into_iter()
+                    .map(|(id, _)| id)
+                    .collect::<Vec<_>>()
+                    .join(" ");
                 host.save("faults", &ids).await.map(|()| ids)?
             }
         };
@@ -367,8 +372,8 @@ impl<'a> Server<'a> {
         let client = self.host.client().await?;
         let start = Instant::now();
         until(&self.host, &self.node.name, "scpctl status", || async {
-            let found = faults(client, &self.node.id).await?.into_iter().find(|it| !known.contains(&it.0));
-            Ok(match found.map(|it| it.1) {
+            let found = faults(client, &self.node.id).await?.into_iter().find(|(id, _)| !known.contains(id));
+            Ok(match found.map(|(_, why)| why) {
                 Some(fault) if start.elapsed() < self.services_within => Err(fault),
                 outcome => Ok(outcome),
             })
@@ -383,7 +388,7 @@ impl<'a> Server<'a> {
         if status.phase == Phase::Installed && fault.is_none() {
             fault = tokio::select! {
                 outcome = self.verify(status.needs_reboot, known, stale).boxed() => {
-                    outcome.map_err(|it| it.because("the server puts its previous packages back by itself"))?
+                    outcome.map_err(|error| error.because("the server puts its previous packages back by itself"))?
                 }
                 () = self.poll_while_installed() => None,
             };
@@ -437,7 +442,8 @@ impl<'a> Server<'a> {
     }
 
     async fn poll_while_installed(&self) {
-        while !matches!(self.send(Step::Status, QUICK).await, Ok(Ok(it)) if it.phase != Phase::Installed) {
+        while !matches!(self.send(Step::Status, QUICK).await, Ok(Ok(status)) if status.phase != Phase::Installed)
+        {
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -33,7 +33,7 @@ pub(crate) struct Parameters {
 
 /// Whether a creation request needs a restore operation. A retried request whose database already exists does not.
 pub fn is_needed(call: &Call, create: &CreateResource) -> bool {
-    matches!(&create.spec, Spec::Database(it) if it.from.is_some())
+    matches!(&create.spec, Spec::Database(database) if database.from.is_some())
         && call.fence.is_none()
         && call.state.spec_of::<Database>(create.id).is_none()
 }

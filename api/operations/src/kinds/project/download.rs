@@ -65,8 +65,8 @@ impl Steps for ExportDownloadSteps {
             run.update(OperationUpdate::Checkpoint { name: READY.into(), value: String::new() }).await?;
         }
 
-        run.live.send_modify(|it| {
-            it.report.waiting_for = Some("its client has not downloaded all files yet".into())
+        run.live.send_modify(|live| {
+            live.report.waiting_for = Some("its client has not downloaded all files yet".into())
         });
 
         let mut renewal = None;
@@ -128,7 +128,7 @@ async fn take_snapshots(run: &Run, download: OperationId, volumes: &[ResourceId]
     let mut groups = BTreeMap::<Subject, Vec<ResourceId>>::new();
     let kept = state.export_snapshots(download);
     for &id in volumes {
-        if kept.iter().all(|it| it.0 != id) {
+        if kept.iter().all(|(volume, _)| *volume != id) {
             let vm = state.spec_of::<Volume>(id).and_then(|volume| volume.vm);
             let group = vm.map_or(Subject::Resource(ResourceKey { kind: Kind::Volume, id }), Subject::Vm);
             groups.entry(group).or_default().push(id);

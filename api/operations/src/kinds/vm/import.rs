@@ -77,7 +77,7 @@ impl Steps for VmImportSteps {
         let notes = steps(&mut run.step(), import).await?;
         // Also add the warnings to the operation's notes, which `scpctl operation show` prints. It does not print
         // the result, and the original client may have disconnected.
-        notes.iter().filter(|it| it.starts_with("warning")).for_each(|it| run.say(it.clone()));
+        notes.iter().filter(|note| note.starts_with("warning")).for_each(|note| run.say(note.clone()));
         Ok(json!({ "notes": notes }))
     }
 }

@@ -87,7 +87,7 @@ fn point_in<'a>(state: &'a State, query: &RestoreQuery<'_>) -> Result<RestorePoi
             let choices = points.iter().map(|point| {
                 let subject = point.object.subject;
                 let backup = &point.entry.backup;
-                let project = backup.project.as_ref().map_or("", |it| it.1.as_str());
+                let project = backup.project.as_ref().map_or("", |(_, name)| name.as_str());
                 let fate = if state.saved_object(subject).is_some() { "exists" } else { "deleted" };
                 let at = v1::Time(point.at);
                 let mib = backup.data_bytes.div_ceil(1 << 20);

@@ -40,7 +40,8 @@ pub(crate) async fn report_ready(mut call: Call) -> Answer {
     let mut readiness = v1::RecoveryReadiness { servers_awaited: None, operation };
 
     // Start the recovery automatically only once. After a cancellation, a user must restart it explicitly.
-    let has_started = call.state.operations.all().any(|it| it.work.is(OperationKind::CityRecovery));
+    let has_started =
+        call.state.operations.all().any(|operation| operation.work.is(OperationKind::CityRecovery));
     let pending = if has_started { None } else { call.state.backups.lineage.recovery.clone() };
     if let Some(target) = pending {
         let mut step = call.step();

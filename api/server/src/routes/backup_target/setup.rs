@@ -255,7 +255,9 @@ async fn test(
 
     (test.step, test.location) = (TargetTestStep::Prepare, found.location);
     let prepared = poll(call, node, test.clone()).await.transpose();
-    Ok(prepared.map_err(|why| unusable(call, &test.location, vec![(node, why)]))?.map(|it| (node, it)))
+    Ok(prepared
+        .map_err(|why| unusable(call, &test.location, vec![(node, why)]))?
+        .map(|outcome| (node, outcome)))
 }
 
 async fn poll(call: &Call, node: NodeId, test: TargetTest) -> Option<Result<TargetFindings, Text>> {
@@ -267,7 +269,7 @@ async fn poll(call: &Call, node: NodeId, test: TargetTest) -> Option<Result<Targ
 }
 
 fn unusable(call: &Call, location: &TargetLocation, mut failures: Vec<(NodeId, Text)>) -> Problem {
-    failures.dedup_by(|a, b| a.1 == b.1);
+    failures.dedup_by(|(_, why), (_, earlier)| why == earlier);
     let reasons = failures
         .iter()
         .map(|(node, why)| scp_model::texts::on_value(&node_reference(&call.state, *node).name).colon(&why));

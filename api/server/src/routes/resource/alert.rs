@@ -104,7 +104,7 @@ pub(super) fn note_user(call: &Call, spec: &mut Spec) -> Result<(), Problem> {
 
 pub(crate) async fn test(call: Call, Path(name): Path<String>) -> Answer {
     let found = call.find_resource(Kind::Alert, &name, None)?;
-    call.may(actions(Kind::Alert, found.project).1, scope(found.project))?;
+    call.may(actions(Kind::Alert, found.project).manage, scope(found.project))?;
     if let Some(project) = found.project {
         // Members must not be able to flood somebody's mailbox through the city's relay.
         let attempt = call

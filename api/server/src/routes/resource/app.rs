@@ -299,7 +299,7 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
     let mut existing = |field: &str, asked: Option<&str>, before: Option<&Name>, known: BTreeSet<&Name>| {
         let name =
             asked.or(before.map(Name::as_str)).ok_or_else(scp_model::texts::needed_term).and_then(|name| {
-                let found = known.into_iter().find(|it| it.as_str() == name).cloned();
+                let found = known.into_iter().find(|candidate| candidate.as_str() == name).cloned();
                 found.ok_or_else(|| format!("the database has no {name}").into())
             });
         invalid.take(field, name)

@@ -89,7 +89,7 @@ pub(super) fn changed(
     invalid: &mut Invalid,
 ) -> Option<SecurityGroup> {
     let has = |group: &SecurityGroup, rule: &GroupRule| {
-        all_rules(id, group).iter().any(|(_, it)| it.duplicates(rule))
+        all_rules(id, group).iter().any(|(_, other)| other.duplicates(rule))
     };
     for asked in &body.remove_rules {
         let rules = invalid.take("remove_rules", parse_rule(look, asked))?;

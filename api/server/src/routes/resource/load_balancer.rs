@@ -83,30 +83,35 @@ impl Served for LoadBalancer {
     }
 
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
-        let mut it = self.clone();
-        it.member_port = body.member_port.unwrap_or(it.member_port);
-        it.members.retain(|vm| look.state.compute.vms.contains_key(vm));
+        let mut changed = self.clone();
+        changed.member_port = body.member_port.unwrap_or(changed.member_port);
+        changed.members.retain(|vm| look.state.compute.vms.contains_key(vm));
 
         for text in &body.remove_members {
             let Some(vm) = invalid.take("remove_members", look.find_vm(text)) else { continue };
-            invalid.check(it.members.remove(&vm), "remove_members", format!("{text} was not added by name"));
+            invalid.check(
+                changed.members.remove(&vm),
+                "remove_members",
+                format!("{text} was not added by name"),
+            );
         }
-        it.members.extend(
+        changed.members.extend(
             body.add_members.iter().filter_map(|text| invalid.take("add_members", look.find_vm(text))),
         );
 
         if let Some(selector) = &body.selector {
-            it.selector = invalid.take("selector", labels(selector))?;
+            changed.selector = invalid.take("selector", labels(selector))?;
         }
-        it.health_path = body.health_path.clone().or(it.health_path).filter(|path| !path.is_empty());
-        it.is_sticky = body.sticky.unwrap_or(it.is_sticky);
-        it.is_round_robin = body.round_robin.unwrap_or(it.is_round_robin);
+        changed.health_path =
+            body.health_path.clone().or(changed.health_path).filter(|path| !path.is_empty());
+        changed.is_sticky = body.sticky.unwrap_or(changed.is_sticky);
+        changed.is_round_robin = body.round_robin.unwrap_or(changed.is_round_robin);
 
         if let Some(change) = &body.monitor {
-            it.monitor = Some(changed_monitor(it.monitor.unwrap_or_default(), change));
+            changed.monitor = Some(changed_monitor(changed.monitor.unwrap_or_default(), change));
         }
 
-        match &mut it.front {
+        match &mut changed.front {
             Front::Http(site) => {
                 invalid.check(body.allow.is_none(), "allow", message::sources_need_tcp().english());
                 change_access(look.state, site, body.staff_only.as_ref(), invalid);
@@ -114,7 +119,8 @@ impl Served for LoadBalancer {
             }
             Front::Tcp(_) | Front::Private(_) | Front::Closed => {
                 invalid.check(body.staff_only.is_none(), "staff_only", "needs an HTTP load balancer");
-                let is_http = !body.add_routes.is_empty() || !body.remove_routes.is_empty() || it.is_sticky;
+                let is_http =
+                    !body.add_routes.is_empty() || !body.remove_routes.is_empty() || changed.is_sticky;
                 invalid.check(
                     !is_http,
                     "protocol",
@@ -123,12 +129,12 @@ impl Served for LoadBalancer {
 
                 if let Some(allow) = &body.allow {
                     let sources = ranges(allow, "allow", invalid)?;
-                    it.sources = (!sources.contains(&IpRange::ALL_IPV4)).then_some(sources);
+                    changed.sources = (!sources.contains(&IpRange::ALL_IPV4)).then_some(sources);
                 }
             }
         }
 
-        Some(Spec::LoadBalancer(it))
+        Some(Spec::LoadBalancer(changed))
     }
 }
 

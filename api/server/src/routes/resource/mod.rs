@@ -230,7 +230,7 @@ fn page_of<T: Served>(
     let filter: Filter<ResourceId, NoPhase> = Filter::new(call, query, by_project)?;
     let keep = |resource: &&Resource| {
         filter.keeps(Subject::Resource(resource.key()), &resource.name, resource.project)
-            && call.allowed(actions(T::KIND, resource.project).0, scope(resource.project))
+            && call.allowed(actions(T::KIND, resource.project).read, scope(resource.project))
     };
 
     let kept = call.state.resources_of(T::KIND).filter(keep);
@@ -278,7 +278,7 @@ async fn create<T: Made>(
     };
 
     if project.is_some() || is_of_city {
-        call.may(actions(T::KIND, project).1, scope(project))?;
+        call.may(actions(T::KIND, project).manage, scope(project))?;
     }
 
     let id = invalid.id(head.id, ResourceId(call.made_id()));
@@ -328,7 +328,7 @@ async fn change<T: Served>(
     let key = resource.key();
     let basis = resource.generation;
     let project = resource.project;
-    call.may(actions(T::KIND, project).1, scope(project))?;
+    call.may(actions(T::KIND, project).manage, scope(project))?;
 
     let reverted = T::is_revert(&body.rest).then_some(key.id);
     if let Some(answer) = call.repeated() {
@@ -389,7 +389,7 @@ async fn delete<T: Served>(
 
     let resource = call.find_resource(T::KIND, &name, query.project.as_deref())?;
     let key = resource.key();
-    call.may(actions(T::KIND, resource.project).1, scope(resource.project))?;
+    call.may(actions(T::KIND, resource.project).manage, scope(resource.project))?;
     T::of(&resource.spec).map_or(Ok(()), |spec| spec.may_become(&call, None))?;
 
     if T::KIND == Kind::Volume {

@@ -123,10 +123,10 @@ pub(super) fn describe<T: Served>(document: &mut OpenApi) {
 
         let operation = operation(&id(verb), summary).parameter(name()).parameters(Some(query(parameters)));
         let operation = operation.request_body(change.map(|change| body(change)));
-        let done = match method {
+        let (status, response) = match method {
             HttpMethod::Delete => ("204", ResponseBuilder::new().description("it is gone")),
             _ => ("200", one("as it is now")),
         };
-        add(&each, method, operation.response(done.0, done.1));
+        add(&each, method, operation.response(status, response));
     }
 }

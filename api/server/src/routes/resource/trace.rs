@@ -42,10 +42,11 @@ pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery
     let from = valid(from);
     let mut to = valid(to);
     let mut payload = valid(payload);
-    let names = (query.from.trim(), query.to.trim());
+    let from_name = query.from.trim();
+    let to_name = query.to.trim();
     let mut packet = query.packet.clone();
 
-    let own = floating_at(&call.state, names.1).filter(|(resource, _)| resource.project == Some(project));
+    let own = floating_at(&call.state, to_name).filter(|(resource, _)| resource.project == Some(project));
     if let Some((floating, spec)) = own.filter(|(_, spec)| !spec.forwards.is_empty()) {
         let is_it =
             |forward: &&PortForward| payload.forwardable() == Some((forward.protocol, forward.number));
@@ -62,7 +63,7 @@ pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery
     call.ok(&shown(
         &call.state,
         &trace,
-        &Traced { from: names.0, to: names.1, packet: &packet, project: &project },
+        &Traced { from: from_name, to: to_name, packet: &packet, project: &project },
     ))
 }
 

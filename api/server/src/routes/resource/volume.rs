@@ -222,7 +222,11 @@ fn share_view(state: &State, resource: &Resource, share: Share) -> v1::Share {
     v1::Share {
         network: share.network.map(|network| reference(state, Kind::Network, network)),
         address: share.address.map(|address| address.to_string()),
-        dns_name: format!("{}.share.{}.internal", resource.name, project.map_or("", |it| it.name.as_str())),
+        dns_name: format!(
+            "{}.share.{}.internal",
+            resource.name,
+            project.map_or("", |owner| owner.name.as_str())
+        ),
         apps: apps.map(|app| reference(state, Kind::App, app.id)).collect(),
         vms: Vec::new(),
         private: share.is_private,

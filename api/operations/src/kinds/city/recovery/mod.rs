@@ -243,7 +243,9 @@ impl Recovery<'_> {
     }
 
     async fn restore(&mut self, subject: Subject, backup: &ChosenBackup, total_bytes: u64) -> Outcome {
-        if let Some((_, why)) = self.postponed.get(&subject).filter(|it| it.0.elapsed() < RETRY_INTERVAL) {
+        if let Some((_, why)) =
+            self.postponed.get(&subject).filter(|(since, _)| since.elapsed() < RETRY_INTERVAL)
+        {
             return Outcome::Waits(why.clone());
         }
 

@@ -32,7 +32,7 @@ impl Reader {
         key: &RepositoryKey,
         entry: &CatalogEntry,
     ) -> Result<Source, Problem> {
-        let open = match self.0.take().filter(|it| it.0 == *key) {
+        let open = match self.0.take().filter(|(open_key, _)| open_key == key) {
             Some(open) => open,
             None => (key.clone(), Repository::connect(&run.call, key).await?),
         };
@@ -146,7 +146,7 @@ async fn restore_volume(run: &mut Run, source: &Source, key: ResourceKey) -> Res
 
 fn check_database(state: &State, id: ResourceId, choice: &RecoveryChoice) -> Result<(), Problem> {
     let known = state.spec_of::<Database>(id).zip(state.storage.databases.get(&id));
-    let Some((database, status)) = known.filter(|it| it.1.is_lost()) else { return Ok(()) };
+    let Some((database, status)) = known.filter(|(_, status)| status.is_lost()) else { return Ok(()) };
     if choice.from.is_none() && status.backup.holders.iter().any(|holder| state.nodes.contains_key(holder)) {
         let why = "the servers still have backups of it, which may be newer; `db restore` uses them, and --from ignores them";
         return Err(Problem::new(Code::WrongState, why));

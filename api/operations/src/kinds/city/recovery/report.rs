@@ -167,8 +167,8 @@ fn note_the_rest(run: &Run) {
         .operations
         .ended
         .values()
-        .filter(|it| it.work.is(OperationKind::CityRecovery))
-        .max_by_key(|it| it.ended_at);
+        .filter(|operation| operation.work.is(OperationKind::CityRecovery))
+        .max_by_key(|operation| operation.ended_at);
     if let Some(earlier) =
         earlier.filter(|operation| is_silent && operation.phase == OperationPhase::Succeeded)
     {
@@ -224,7 +224,7 @@ async fn await_services(run: &mut Run, mut awaited: Vec<Subject>) -> Result<Vec<
         let state = &run.call.state;
         let cluster = run.call.cluster();
         let (subjects, services): (Vec<_>, Vec<_>) =
-            awaited.drain(..).filter_map(|it| service(state, it, cluster.now())).unzip();
+            awaited.drain(..).filter_map(|subject| service(state, subject, cluster.now())).unzip();
         let checked = Prober::new(cluster, state, Recency::Now).check(services).await;
 
         let mut silent = Vec::new();

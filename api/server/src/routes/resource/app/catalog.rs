@@ -151,38 +151,38 @@ fn published<'a>(call: &'a Call, name: &str) -> Result<(&'a Resource, &'a Public
     found.ok_or_else(|| Problem::not_found("published application", name).remedy("scpctl app catalog"))
 }
 
-fn entry(call: &Call, app: &Resource, it: &Publication) -> v1::CatalogEntry {
-    let content = call.state.compute.images.get(&it.package).map(|archive| &archive.content);
-    let databases = it.databases.iter().map(|(engine, needed)| v1::CatalogDatabase {
+fn entry(call: &Call, app: &Resource, publication: &Publication) -> v1::CatalogEntry {
+    let content = call.state.compute.images.get(&publication.package).map(|archive| &archive.content);
+    let databases = publication.databases.iter().map(|(engine, needed)| v1::CatalogDatabase {
         engine: engine.word().into(),
         schema: needed.schema.to_string(),
         any_login: needed.accepts_any_login,
         scheme: needed.scheme.clone(),
     });
 
-    let cron = it.cron.iter().map(|(name, job)| {
+    let cron = publication.cron.iter().map(|(name, job)| {
         (name.to_string(), v1::CronJob { schedule: job.schedule.clone(), command: job.command.clone() })
     });
     v1::CatalogEntry {
         controller: call.state.residency.controller.clone(),
         city: call.state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default(),
         name: app.name.to_string(),
-        description: it.description.clone(),
-        release: it.release,
+        description: publication.description.clone(),
+        release: publication.release,
         digest: content.map(|content| content.digest.to_string()).unwrap_or_default(),
         size_bytes: content.map_or(0, |content| content.size_bytes),
-        data_class: Some(call.state.class_of_image(it.package).to_string()),
-        program: (&it.program).into(),
-        runtime_version: it.program.root_spec().map(|root| root.name.to_string()),
-        packages: it.program.packages.iter().cloned().collect(),
-        serving: it.program.serving.clone().map(Into::into),
+        data_class: Some(call.state.class_of_image(publication.package).to_string()),
+        program: (&publication.program).into(),
+        runtime_version: publication.program.root_spec().map(|root| root.name.to_string()),
+        packages: publication.program.packages.iter().cloned().collect(),
+        serving: publication.program.serving.clone().map(Into::into),
         databases: databases.collect(),
-        shared: it.shared.clone(),
-        variables: it.variables.iter().cloned().collect(),
+        shared: publication.shared.clone(),
+        variables: publication.variables.iter().cloned().collect(),
         cron: cron.collect(),
-        memory_mib: it.memory_mib,
-        vcpus: it.vcpus,
-        published_at: it.published_at.into(),
+        memory_mib: publication.memory_mib,
+        vcpus: publication.vcpus,
+        published_at: publication.published_at.into(),
         answered_at: call.cluster().now().into(),
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn inherit(template: &mut Template, before: &BTreeMap<Name, Service>)
     for (name, service) in &mut program.services {
         service.memory_mib = service.memory_mib.or_else(|| before.get(name)?.memory_mib);
     }
-    env.retain(|name, _| name.split_once('/').is_none_or(|it| program.has_service(it.0)));
+    env.retain(|name, _| name.split_once('/').is_none_or(|(service, _)| program.has_service(service)));
 }
 
 pub(super) fn resize(template: &mut Template, body: &v1::AppChange, invalid: &mut Invalid) {

@@ -82,7 +82,7 @@ fn note(change: impl FnOnce(&mut Trail)) {
 }
 
 pub fn note_caller(call: &Call) {
-    let visitor = matches!(call.identity, Identity::Visitor(_)).then(|| call.who());
+    let visitor = if matches!(call.identity, Identity::Visitor(_)) { Some(call.who()) } else { None };
     note(|trail| (trail.actor, trail.visitor) = (Some(call.actor()), visitor));
 }
 
@@ -116,7 +116,10 @@ pub async fn observed(
     let traced = async { (work.await, TRAIL.with(RefCell::take)) };
     let (response, trail) = TRAIL.scope(RefCell::default(), traced).await;
     let status = response.status();
-    let Some(actor) = trail.actor.filter(|_| status.as_u16() >= 400) else { return response };
+    if status.as_u16() < 400 {
+        return response;
+    }
+    let Some(actor) = trail.actor else { return response };
 
     let who = trail.visitor.map(|who| short(&who, NAME_CHARACTERS_MAX));
     let failure = Some(reason(&server, &response));

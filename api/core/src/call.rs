@@ -434,7 +434,7 @@ impl Call {
 
         let command = self.amended(command)?;
         let proposal = Proposal { request, actor: self.actor(), time: cluster.now(), command };
-        let for_codes = Codes::are_recorded().then(|| proposal.clone());
+        let for_codes = if Codes::are_recorded() { Some(proposal.clone()) } else { None };
         let answer = match &self.proposals {
             Some(proposals) => proposals.propose(proposal).await?,
             None => cluster.propose(proposal).await?,

@@ -112,7 +112,8 @@ pub async fn doorkeeper(State(server): State<Server>, mut request: Request, next
         note_visitor(&server, request.extensions().get().copied(), request.headers()).await;
         let route = request.extensions().get::<MatchedPath>().map(|route| route.as_str().to_owned());
         let is_greeting = route.as_deref() == Some("/healthz");
-        let question = route.as_deref().filter(|_| request.method() == Method::GET).and_then(question_of);
+        let question =
+            if request.method() == Method::GET { route.as_deref().and_then(question_of) } else { None };
         match question {
             Some(question) => drop(request.extensions_mut().insert(question)),
             None if is_greeting => {}

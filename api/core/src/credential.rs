@@ -133,7 +133,8 @@ mod tests {
 
     #[test]
     fn an_api_token_is_read_as_it_was_written_and_a_changed_one_is_another() {
-        let (id, (secret, secret_digest)) = (ApiTokenId(Uuid::new_v4()), new_secret());
+        let id = ApiTokenId(Uuid::new_v4());
+        let (secret, secret_digest) = new_secret();
         let text = api_token_text(id, &secret);
         assert_eq!(text.len(), 76);
         assert_eq!(Credential::parse(&text), Ok(Credential::Api { id, secret_digest }));

@@ -88,11 +88,12 @@ impl Call {
         let other =
             self.state.nodes_up().find(|node| self.state.forbids_transit(subject, node, now).is_none());
 
-        Err(refused.remedy(match other.filter(|_| !matches!(self.identity, Identity::Visitor(_))) {
-            Some(other) => {
+        let is_visitor = matches!(self.identity, Identity::Visitor(_));
+        Err(refused.remedy(match other {
+            Some(other) if !is_visitor => {
                 format!("Repeat it through {}: add --node {}", other.profile.name, other.profile.api_address)
             }
-            None => "Repeat it later, through a server where the data may be.".to_owned(),
+            Some(_) | None => "Repeat it later, through a server where the data may be.".to_owned(),
         }))
     }
 

@@ -251,10 +251,14 @@ fn volume_in_use(state: &State, key: ResourceKey, by: &str) -> Problem {
         let volume = state.spec_of::<Volume>(key.id)?;
         let name = state.name_of(subject)?;
         let vm = &state.compute.vms.get(&volume.vm?)?.spec.name;
-        problem.detail.ends_with(&format!("by vm {vm}")).then(|| match volume.is_root {
-            true => texts::vm_boots_from_goes_with().colon(&format!("scpctl vm delete {vm}")),
-            false => texts::unmount_in_guest_then().colon(&format!("scpctl volume detach {name}")),
-        })
+        if problem.detail.ends_with(&format!("by vm {vm}")) {
+            Some(match volume.is_root {
+                true => texts::vm_boots_from_goes_with().colon(&format!("scpctl vm delete {vm}")),
+                false => texts::unmount_in_guest_then().colon(&format!("scpctl volume detach {name}")),
+            })
+        } else {
+            None
+        }
     };
     Problem { remedy: remedy().or(problem.remedy.clone()), ..problem }
 }
@@ -269,7 +273,11 @@ fn share_in_use(state: &State, key: ResourceKey, problem: Problem) -> Problem {
             .map(|mount| format!("scpctl app unmount {} {} --wait", user.name, quoted(&mount.path)))
             .chain(persistent.map(|_| format!("scpctl app mode {} disposable", user.name)))
             .collect();
-        problem.detail.ends_with(&format!("by app {}", user.name)).then(|| commands.join("; "))
+        if problem.detail.ends_with(&format!("by app {}", user.name)) {
+            Some(commands.join("; "))
+        } else {
+            None
+        }
     };
 
     let remedy =
@@ -340,7 +348,8 @@ fn project_name(state: &State, project: ProjectId) -> Option<String> {
 fn with_name(state: &State, subject: Subject, rejection: Rejection) -> Problem {
     let problem = Problem::from(rejection);
     let name = if subject != Subject::City { state.name_of(subject) } else { None };
-    let (id, Some(name)) = (subject.id(), name) else { return problem };
+    let Some(name) = name else { return problem };
+    let id = subject.id();
     let named = |text: Text| text.with_replaced(&id, name.as_str());
     Problem { detail: named(problem.detail), remedy: problem.remedy.map(named), ..problem }
 }

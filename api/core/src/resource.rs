@@ -25,7 +25,7 @@ impl Call {
 
         // Ignore the project for city-wide kinds, because clients send their context's project with every
         // name.
-        let project = project.filter(|_| !kind.about().is_of_city);
+        let project = if kind.about().is_of_city { None } else { project };
         let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
         let visible = |resource: &&Resource| {
             !resource.is_trashed()

@@ -112,13 +112,17 @@ impl Claims {
     fn from_payload(payload: &[u8; PAYLOAD_BYTES], purpose: Purpose) -> Option<Self> {
         let number = |at: usize| u64::from_be_bytes(*payload[at..].first_chunk().expect("8 bytes are left"));
         let uuid = |at: usize| Uuid::from_bytes(*payload[at..].first_chunk().expect("16 bytes are left"));
-        (payload[0] == purpose as u8).then(|| Self {
-            signer: NodeId(number(1)),
-            user: UserId(uuid(9)),
-            issued_at: Timestamp(number(25)),
-            expires_at: Timestamp(number(33)),
-            id: uuid(41),
-        })
+        if payload[0] == purpose as u8 {
+            Some(Self {
+                signer: NodeId(number(1)),
+                user: UserId(uuid(9)),
+                issued_at: Timestamp(number(25)),
+                expires_at: Timestamp(number(33)),
+                id: uuid(41),
+            })
+        } else {
+            None
+        }
     }
 }
 

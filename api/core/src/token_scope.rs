@@ -72,7 +72,7 @@ impl Scoped {
             _ => return None,
         };
 
-        let api_token = (bytes[1] & 0x80 != 0).then(|| ApiTokenId(uuid(18)));
+        let api_token = if bytes[1] & 0x80 != 0 { Some(ApiTokenId(uuid(18))) } else { None };
         Some(Self { methods: bytes[0], scope, api_token }).filter(|scoped| scoped.to_bytes() == bytes)
     }
 

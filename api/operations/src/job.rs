@@ -236,7 +236,10 @@ impl Served<'_> {
     async fn send_input(&self, mut connection: Connection, offset: u64) -> Result<()> {
         let bytes = match &self.input {
             Some(Input::Stored(file)) => Some(files::read(&self.call, file, offset).await?),
-            Some(Input::Uploaded(_, body)) => body.lock().await.take().filter(|_| offset == 0),
+            Some(Input::Uploaded(_, body)) => {
+                let body = body.lock().await.take();
+                if offset == 0 { body } else { None }
+            }
             None => None,
         };
 
@@ -264,7 +267,10 @@ impl Served<'_> {
     async fn store_output(&self, connection: Connection) -> Result<()> {
         let id = self.run.image_id();
         let live = self.run.live.clone();
-        let project = self.project.filter(|_| !self.job.has_input() && self.output.set(id).is_ok());
+        let project = match self.project {
+            Some(project) if !self.job.has_input() && self.output.set(id).is_ok() => Some(project),
+            Some(_) | None => None,
+        };
         let project = project.ok_or_else(|| failed("it has no output"))?;
         let count = move |chunk: &bytes::Bytes| {
             live.send_modify(|live| live.progress.done_bytes += chunk.len() as u64)

@@ -79,7 +79,8 @@ pub(super) async fn take_slot(
 /// Hands the operation to another node, with its notes. Never returns `Ok`, because the new epoch ends this attempt.
 pub(super) async fn hand_over(run: &Run, runner: NodeId) -> Result<(), Problem> {
     let cluster = run.call.cluster();
-    let record = run.call.made(run.record().filter(|_| !run.step().is_fenced_off()))?;
+    let record = if run.step().is_fenced_off() { None } else { run.record() };
+    let record = run.call.made(record)?;
     let report = run.live.borrow().report.clone();
     run.update(OperationUpdate::Report(workflow::seal(cluster, record.work.project(), &report).await?))
         .await?;

@@ -116,7 +116,7 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
 
         let why = primary.and_then(|primary| primary.message.clone()).or(build_failure).or(obstacle);
         let why = why.as_deref().unwrap_or("the server of its primary is down");
-        let waiting_for = (active_at.elapsed() > IDLE_REPORTED_AFTER).then(|| why.to_owned());
+        let waiting_for = if active_at.elapsed() > IDLE_REPORTED_AFTER { Some(why.to_owned()) } else { None };
         run.live.send_modify(|live| live.report.waiting_for = waiting_for);
 
         if status.members.is_empty() && active_at.elapsed() > IDLE_MAX {

@@ -31,7 +31,7 @@ pub(crate) async fn restore_image(run: &Run, id: ImageId, file: ByteStream) -> R
     // A rebuilt city gets back all that it had. A project's own restore is limited to its share of the disk.
     let disk = &run.call.server.shared.options.system_disk;
     let is_recovery = run.record().is_some_and(|operation| operation.work.is(OperationKind::CityRecovery));
-    let _arrival = (!is_recovery).then(|| disk.charge(id, image.project));
+    let _arrival = if is_recovery { None } else { Some(disk.charge(id, image.project)) };
 
     // Store the bytes as they are: the file was examined when it was uploaded, and must not be converted
     // again.

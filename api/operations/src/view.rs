@@ -88,11 +88,9 @@ pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
     let is_explained = problem.reason.as_ref().is_some_and(|reason| {
         reason.contains(terms::nothing_imported().as_str()) || reason.contains("is incomplete")
     });
-    if let Some(checkpoint) = operation
-        .checkpoints
-        .values()
-        .next()
-        .filter(|_| operation.work.is(OperationKind::DumpImport) && !is_explained)
+    if operation.work.is(OperationKind::DumpImport)
+        && !is_explained
+        && let Some(checkpoint) = operation.checkpoints.values().next()
     {
         let remains =
             what_remains(checkpoint, Attempt { operation: operation.id.0, number: operation.attempts });
@@ -132,7 +130,8 @@ fn cause(call: &Call, operation: &Operation) -> Option<Problem> {
             // more than this caller.
             match is_own(call, operation) || matches!(call.names(), Names::Told) {
                 // Hide the reason from callers who may not see the data, because it can quote a database row.
-                true => Problem { reason: problem.reason.filter(|_| sees_data(call, operation)), ..problem },
+                true if !sees_data(call, operation) => Problem { reason: None, ..problem },
+                true => problem,
                 false => Problem {
                     detail: problem.title.clone(),
                     reason: None,

@@ -127,7 +127,9 @@ fn quoted(message: &str) -> Option<String> {
 pub(super) fn all(mut body: Value, parser: &mut Parser<'_>) -> Vec<InvalidField> {
     make_whole(&mut body);
     let mut found: Vec<InvalidField> = Vec::new();
-    while let Some(fault) = first(&body, parser).filter(|_| found.len() < FAULTS_MAX) {
+    while let Some(fault) = first(&body, parser)
+        && found.len() < FAULTS_MAX
+    {
         let field = shown(&fault.place);
         if found.iter().any(|known| known.field == field) {
             break;

@@ -112,7 +112,11 @@ async fn bounded(
             )
         || server.shared.translation.is_transfer(method, route);
 
-    let upload = is_upload.then(|| request.extensions_mut().get_or_insert_default::<PermitSlot>().clone());
+    let upload = if is_upload {
+        Some(request.extensions_mut().get_or_insert_default::<PermitSlot>().clone())
+    } else {
+        None
+    };
     let work = AssertUnwindSafe(next.run(request)).catch_unwind();
     let limit = server.shared.options.request_timeout;
     let done = match upload {

@@ -134,7 +134,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
             last = Some(id);
         }
 
-        let more = last.filter(|_| kept.peek().is_some());
+        let more = if kept.peek().is_some() { last } else { None };
         List { items, next_page_token: more.map(|id| BASE64URL_NOPAD.encode(id.to_string().as_bytes())) }
     }
 
@@ -153,7 +153,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
             last = Some(id);
         }
 
-        let more = last.filter(|_| kept.next().is_some());
+        let more = if kept.next().is_some() { last } else { None };
         List { items, next_page_token: more.map(|id| BASE64URL_NOPAD.encode(id.to_string().as_bytes())) }
     }
 }

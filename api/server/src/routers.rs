@@ -93,7 +93,7 @@ fn assemble(server: Server, console: Option<Bundle>) -> Router {
     document.merge(document_of_many);
 
     let document: Arc<str> = openapi::finish(document).into();
-    let console = console.filter(|_| door == Door::Network).map(assets::routes);
+    let console = if door == Door::Network { console.map(assets::routes) } else { None };
     let router = router
         .merge(console.unwrap_or_default())
         .route("/v1/openapi.json", get(move || openapi::serve(document.clone())))
@@ -117,8 +117,11 @@ fn assemble(server: Server, console: Option<Bundle>) -> Router {
     let of_many = of_many
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(routes::Many { server: server.clone(), routes: router.clone() });
-    let translated =
-        (door == Door::Network).then(|| server.shared.translation.routes(server.clone(), router.clone()));
+    let translated = if door == Door::Network {
+        Some(server.shared.translation.routes(server.clone(), router.clone()))
+    } else {
+        None
+    };
     router
         .merge(of_many)
         .layer(middleware::from_fn_with_state(server.clone(), cities::doorkeeper))

@@ -81,7 +81,8 @@ impl Outcomes {
         let ways = |probes: &Vec<Probe>| -> Vec<Finding> {
             probes.iter().filter_map(|probe| self.way(state, probe)).collect()
         };
-        let no_directory = service.lacks_directory.then(|| vec![Finding::Failed(Cause::NoDirectory)]);
+        let no_directory =
+            if service.lacks_directory { Some(vec![Finding::Failed(Cause::NoDirectory)]) } else { None };
 
         Evidence {
             now,

@@ -241,7 +241,11 @@ pub fn routers(state: &State, app: ResourceId) -> Option<Vec<Probe>> {
     let mut evicted = state.nodes_up().flat_map(|node| state.evictions_on(node.id));
     let has_former = status.instances.values().any(|instance| instance.is_web() && instance.release < live)
         || evicted.any(|eviction| matches!(eviction.unit, Unit::Instance(key) if key.app == app));
-    has_former.then(|| state.nodes_up().map(|node| (node.id, Target::Release { app, live })).collect())
+    if has_former {
+        Some(state.nodes_up().map(|node| (node.id, Target::Release { app, live })).collect())
+    } else {
+        None
+    }
 }
 
 fn database(state: &State, resource: &Resource, now: Timestamp) -> Option<Service> {
@@ -293,8 +297,11 @@ fn why_no_writes(state: &State, status: &DatabaseStatus) -> Option<Cause> {
         }
     }
 
-    (!causes.is_empty())
-        .then(|| Cause::Check(texts::takes_no_writes_now().colon(&Text::clauses(&causes)).into()))
+    if causes.is_empty() {
+        None
+    } else {
+        Some(Cause::Check(texts::takes_no_writes_now().colon(&Text::clauses(&causes)).into()))
+    }
 }
 
 /// Plans the probes of a share, or of a volume that is exported over iSCSI.
@@ -331,7 +338,8 @@ pub fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
     let status = &vm.status;
     let age_ms = now.since_ms(vm.status.since);
     let fill = state.fill_of_vm(vm.id);
-    let probes: Result<Vec<Probe>, Text> = match vm.node().filter(|_| status.phase == VmPhase::Running) {
+    let running_on = if status.phase == VmPhase::Running { vm.node() } else { None };
+    let probes: Result<Vec<Probe>, Text> = match running_on {
         Some(node) => {
             let disks = state.volumes_of(vm.id).map(|(volume, _)| {
                 head(state, volume.id).ok_or_else(|| texts::volume_not_open(&volume.name))

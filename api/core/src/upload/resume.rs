@@ -143,7 +143,8 @@ impl Sessions {
 pub async fn resumable(State(server): State<Server>, mut request: Request, next: Next) -> Response {
     let route = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
     let id = request.headers().get(v1::UPLOAD_ID).and_then(|value| value.to_str().ok());
-    let id = id.filter(|_| server.door == Door::Network && super::is_upload(request.method(), route));
+    let may_resume = server.door == Door::Network && super::is_upload(request.method(), route);
+    let id = if may_resume { id } else { None };
     let upload = id.and_then(|id| key(id, request.headers()).zip(super::content_length(&request).ok()));
     let Some((key, total_bytes)) = upload else { return next.run(request).await };
 

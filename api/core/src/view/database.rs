@@ -16,8 +16,12 @@ use crate::texts;
 /// The root file system that the city still has to build for a database's first member, or for its upgrade.
 pub fn awaited(state: &State, database: &Database, status: &DatabaseStatus) -> Option<&'static Recipe> {
     let target = status.upgrade_in_progress().and_then(|upgrade| database.engine.recipe(&upgrade.to));
-    let recipe =
-        target.or_else(|| (status.members.len() < database.members.into()).then(|| database.recipe()))?;
+    let recipe = match target {
+        Some(recipe) => recipe,
+        None if status.members.len() < usize::from(database.members) => database.recipe(),
+        None => return None,
+    };
+
     let root = recipe.into();
     (state.root_archive(&root).is_none() && state.roots_to_build(state.time).contains(&root))
         .then_some(recipe)

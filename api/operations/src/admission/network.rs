@@ -25,7 +25,7 @@ pub fn mac(text: &str) -> Result<Mac, String> {
     let bytes = text
         .trim()
         .split([':', '-'])
-        .map(|byte| u8::from_str_radix(byte, 16).ok().filter(|_| byte.len() == 2));
+        .map(|byte| if byte.len() == 2 { u8::from_str_radix(byte, 16).ok() } else { None });
     let bytes = bytes.collect::<Option<Vec<u8>>>().and_then(|bytes| Mac::try_from(bytes).ok());
     bytes.ok_or_else(|| format!("{text:?} is not a hardware address, as 02:00:00:00:00:01 is"))
 }

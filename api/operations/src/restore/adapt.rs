@@ -129,11 +129,11 @@ impl Adapter<'_> {
             SavedSpec::Resource(Spec::Network(network)) => network.external = None,
             SavedSpec::Resource(Spec::Subnet(subnet)) => self.unbridge(subject, subnet),
             SavedSpec::Resource(Spec::Volume(volume)) => {
-                volume
-                    .share
-                    .iter_mut()
-                    .filter(|_| self.shares_networks())
-                    .for_each(|share| share.address = None);
+                if self.shares_networks()
+                    && let Some(share) = &mut volume.share
+                {
+                    share.address = None;
+                }
 
                 if self.is_proof() {
                     // Make the test VM own the disk, so that the disk is deleted with the VM. The operation's
@@ -234,7 +234,9 @@ impl Adapter<'_> {
                     other.id != self.operation && !other.work.is(OperationKind::BackupProof)
                 });
             if is_original && !self.is_proof() {
-                all.extend(addresses.iter().copied().filter(|_| self.shares_networks()));
+                if self.shares_networks() {
+                    all.extend(addresses.iter().copied());
+                }
                 all.extend(outside.as_ref().and_then(|outside| outside.address).map(IpAddr::V4));
             }
         }

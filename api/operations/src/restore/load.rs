@@ -194,9 +194,9 @@ impl Loaded {
             let source = sources
                 .iter()
                 .find(|source| source.entry.backup.objects().any(|object| object.subject == subject));
-            match source
-                .filter(|_| is_of_service && record.is_service() && !self.sources.contains_key(&subject))
-            {
+            let lacks_source = is_of_service && record.is_service() && !self.sources.contains_key(&subject);
+            let source = if lacks_source { source } else { None };
+            match source {
                 Some(source) => {
                     self.sources.insert(subject, (source.clone(), point.at.min(source.entry.backup.at)));
                     self.records.insert(subject, record);

@@ -223,7 +223,7 @@ mod tests {
         let pieces = [vec![1_u8], vec![0; 2 * BLOCK_BYTES as usize], vec![2]]
             .map(|piece| io::Result::Ok(Bytes::from(piece)));
         without_zeros(Box::pin(stream::iter(pieces)), cursor, length)
-            .map_ok(|(extent, _)| extent)
+            .map_ok(|(offset, _)| offset)
             .try_collect()
             .await
     }

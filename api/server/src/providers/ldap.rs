@@ -342,7 +342,7 @@ impl Connection {
             found = self.people(&format!("(mail={name})")).await?;
         }
 
-        Ok(found.pop().filter(|_| found.is_empty()))
+        Ok(if found.len() == 1 { found.pop() } else { None })
     }
 
     fn subject_attribute(&self) -> &'static str {

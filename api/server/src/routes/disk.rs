@@ -62,7 +62,7 @@ pub(crate) async fn add_disk(
 
     let (disk, seen) = added.map_err(ClusterError::refused)?;
     let has_san = call.state.storage.disks.get(&(node, disk)).is_some_and(|known| known.san.is_some());
-    let san = named_san.or_else(|| Name::new(DEFAULT_SAN).ok().filter(|_| is_lun && !has_san));
+    let san = if named_san.is_none() && is_lun && !has_san { Name::new(DEFAULT_SAN).ok() } else { named_san };
     let size_mib = seen.size_mib;
     call.commit(Command::AddDisk(Box::new(AddDisk { node, disk, seen, san }))).await?;
 

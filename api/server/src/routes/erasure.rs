@@ -24,7 +24,7 @@ fn statement(call: &Call, text: &str) -> Result<v1::ProjectErasure, Problem> {
         None => erasure.name.as_str() == text || text.parse() == Ok(*id),
     };
 
-    let manager = call.identity.user().filter(|_| call.identity.api_token().is_none());
+    let manager = if call.identity.api_token().is_none() { call.identity.user() } else { None };
     let is_visible = |id: &ProjectId, erasure: &ProjectErasure| {
         call.allowed(Action::WhereRead, Scope::Project(*id))
             || manager.is_some_and(|user| erasure.managers.contains(&user))

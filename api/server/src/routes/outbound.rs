@@ -157,7 +157,7 @@ pub(super) fn changed_proxy(
     if let Some(login) = &change.login {
         let is_valid = login.is_empty() || login.contains(':') && !login.contains(char::is_control);
         invalid.check(is_valid, "outbound_proxy.login", texts::must_be_user_password());
-        proxy.login = (!login.is_empty()).then(|| login.clone());
+        proxy.login = if login.is_empty() { None } else { Some(login.clone()) };
     }
 
     if let Some(pem) = &change.ca {
@@ -179,7 +179,7 @@ fn proxy_url(text: &str) -> Result<String, Text> {
         return Err(texts::cannot_contain_login_give_user());
     }
     let has_port = place.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    let url = alert::origin(&format!("http://{place}")).filter(|_| has_port && !place.contains('/'));
+    let url = if has_port && !place.contains('/') { alert::origin(&format!("http://{place}")) } else { None };
     url.ok_or_else(texts::must_be_http_host_port)
 }
 

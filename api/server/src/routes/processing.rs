@@ -80,12 +80,11 @@ fn activity(state: &State, project: &Project, places: &v1::Where) -> v1::Process
         locations: locations.into_iter().collect(),
         outside_copies: outside.collect(),
         partner_cities: partners(state, project, places.answered_at.0),
-        mail_relay: state
-            .app_settings()
-            .mail
-            .as_ref()
-            .filter(|_| resources(state, project, Kind::App).next().is_some())
-            .map(|relay| LoginUrl::read(&relay.url).without_secrets()),
+        mail_relay: if resources(state, project, Kind::App).next().is_some() {
+            state.app_settings().mail.as_ref().map(|relay| LoginUrl::read(&relay.url).without_secrets())
+        } else {
+            None
+        },
         retention: retention(state, project, places.answered_at.0),
         last_test_restores: test_restores(state, project),
         project: reference,

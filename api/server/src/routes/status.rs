@@ -38,10 +38,12 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     call.may(Action::StatusRead, Scope::City)?;
 
     let nodes_shown = call.allowed(Action::NodeRead, Scope::City);
-    let projects = (!nodes_shown).then(|| {
+    let projects = if nodes_shown {
+        None
+    } else {
         let all = call.state.tenancy.projects.keys().copied();
-        all.filter(|project| call.allowed(Action::VmRead, Scope::Project(*project))).collect()
-    });
+        Some(all.filter(|project| call.allowed(Action::VmRead, Scope::Project(*project))).collect())
+    };
 
     let audience = Audience { projects, names: call.names(), recency: Recency::Seconds };
     let mut status = status(call.cluster(), &call.state, reading, audience).await;

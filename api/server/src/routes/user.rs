@@ -167,7 +167,7 @@ pub(crate) async fn update(
     let mut invalid = Invalid::default();
     let full_name = body.full_name.unwrap_or(before.full_name);
     let email = body.email.unwrap_or(before.email);
-    let person = is_described.then(|| person(&mut invalid, &full_name, &email));
+    let person = if is_described { Some(person(&mut invalid, &full_name, &email)) } else { None };
     call.labels = labels::changes(&body.labels, &mut invalid);
     invalid.finish()?;
 

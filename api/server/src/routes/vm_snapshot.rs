@@ -79,7 +79,8 @@ pub(crate) async fn create_vm_snapshot(
 
     let name = Name::new(body.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
     let id = OperationId(call.made_id());
-    match call.repeated().filter(|_| call.state.operations.get(id).is_none()) {
+    let earlier = if call.state.operations.get(id).is_none() { call.repeated() } else { None };
+    match earlier {
         Some(answer) => answer?,
         None => {
             let backup =

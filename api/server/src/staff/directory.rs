@@ -220,7 +220,7 @@ pub(super) async fn finish_oidc(
     member.login.clone_from(&account.login);
 
     let secret = &provider.settings.secret.0;
-    let token = token.filter(|_| !secret.is_empty()).and_then(|token| encrypt(secret, &token));
+    let token = if secret.is_empty() { None } else { token.and_then(|token| encrypt(secret, &token)) };
     let (token, lifetime_ms) =
         token.as_deref().map_or(("", UNCHECKED_LIFETIME_MS), |token| (token, LIFETIME_MS));
     let expires_at = server.shared.cluster.now().plus_ms(lifetime_ms);

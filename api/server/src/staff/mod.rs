@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn an_outage_continues_only_confirmed_sessions_that_are_in_use() {
-        let (mut confirmed, outage) = (Confirmed::default(), Err(Refusal::Unavailable));
+        let mut confirmed = Confirmed::default();
+        let outage = Err(Refusal::Unavailable);
         for (minute, answer, is_admitted) in [
             (0, outage, false),
             (1, Ok(()), true),

@@ -139,10 +139,14 @@ pub(crate) fn staff_only(state: &State, site: &Site) -> Option<v1::StaffOnly> {
 }
 
 fn access_rule(state: &State, access: &scp_model::site::staff::AccessRule) -> Option<v1::StaffOnly> {
-    (!access.is_public()).then(|| v1::StaffOnly {
-        groups: Some(crate::staff::rule::group_texts(state, access)),
-        networks: Some(access.networks.iter().map(ToString::to_string).collect()),
-    })
+    if access.is_public() {
+        None
+    } else {
+        Some(v1::StaffOnly {
+            groups: Some(crate::staff::rule::group_texts(state, access)),
+            networks: Some(access.networks.iter().map(ToString::to_string).collect()),
+        })
+    }
 }
 
 pub(crate) fn last_app(state: &State, data: &scp_model::resource::Resource) -> Option<v1::LastApp> {

@@ -106,7 +106,8 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         let host = names.words(&certificate.host);
         let failure = certificate.failure.as_ref();
         let is_renewed = certificate.is_acme && state.app_settings().acme.is_some();
-        let message = match failure.filter(|_| is_renewed) {
+        let failure = if is_renewed { failure } else { None };
+        let message = match failure {
             Some((_, why)) => {
                 Some(Text::from(format!("ACME issued no certificate for {host}")).colon(&names.words(why)))
             }

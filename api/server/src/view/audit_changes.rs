@@ -136,7 +136,9 @@ fn amended(state: &State, amend: &Amend, previous: Option<&AuditPrevious>) -> Ve
         Some(value) => format!("label {key} = {value}"),
         None => format!("remove label {key}"),
     }));
-    all.extend(amend.protects.then(|| "protect".to_owned()));
+    if amend.protects {
+        all.push("protect".to_owned());
+    }
     all
 }
 
@@ -151,7 +153,8 @@ fn user(state: &State, update: &UpdateUser, previous: Option<&AuditPrevious>) ->
 
     match update.password_hash {
         Some(_) => all.push("set password".into()),
-        None => all.extend(update.revoke_tokens.then(|| "revoke all tokens".to_owned())),
+        None if update.revoke_tokens => all.push("revoke all tokens".to_owned()),
+        None => {}
     }
 
     all

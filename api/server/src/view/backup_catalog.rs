@@ -51,10 +51,13 @@ pub(crate) fn services(
 
     let owner = v1::Reference { id: project.to_string(), name: name.to_string() };
     let listed = objects.into_values().map(|object| {
-        let points =
-            histories.iter().filter(|_| wanted.is_some()).flat_map(|history| history.points(object.subject));
-        let mut restore_points: Vec<_> = points.map(|stored| point(&stored)).collect();
-        restore_points.sort_by_key(|point| Reverse(point.at));
+        let mut restore_points = Vec::new();
+        if wanted.is_some() {
+            let points = histories.iter().flat_map(|history| history.points(object.subject));
+            restore_points = points.map(|stored| point(&stored)).collect();
+            restore_points.sort_by_key(|point| Reverse(point.at));
+        }
+
         v1::ServiceBackups { restore_points, ..service(state, &histories, &object, &owner) }
     });
     listed.collect()

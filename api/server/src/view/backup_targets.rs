@@ -183,7 +183,11 @@ impl TargetView<'_> {
         let repository = self.state.backups.repositories.get(key)?;
         let owner = self.title(key.owner());
         let task = RepositoryTask::Index;
-        let message = match repository.status.damage.as_ref().filter(|_| !self.is_damage_superseded(key)) {
+        let damage = match &repository.status.damage {
+            Some(damage) if !self.is_damage_superseded(key) => Some(damage),
+            Some(_) | None => None,
+        };
+        let message = match damage {
             Some(_) if !repository.status.broken.is_empty() => self.broken(&owner, repository).0,
             Some((_, why)) => message::backups_damaged(&owner, self.name, self.names.words(why)),
             None => {
@@ -392,8 +396,11 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
 
 /// Returns the remedy for lost volumes and databases, if the city has a backup target.
 pub(super) fn remedy_for_loss(state: &State) -> Option<Text> {
-    (!state.backups.targets.is_empty())
-        .then(|| texts::restore_all_lost_with_settings().colon(&"scpctl restore city"))
+    if state.backups.targets.is_empty() {
+        None
+    } else {
+        Some(texts::restore_all_lost_with_settings().colon(&"scpctl restore city"))
+    }
 }
 
 pub(super) fn change_verb(change: &TargetChange) -> &'static str {

@@ -72,7 +72,9 @@ fn chain_warnings(chain: &str, now: Timestamp) -> Vec<String> {
         let subject = certificate.subject();
         let issuer = certificate.issuer();
         if subject == issuer {
-            warnings.extend((depth == 0).then(|| String::from(texts::certificate_self_signed_so_clients())));
+            if depth == 0 {
+                warnings.push(String::from(texts::certificate_self_signed_so_clients()));
+            }
             break;
         }
 

@@ -253,7 +253,7 @@ fn damaged_blocks(state: &State, seen: &Seen, out: &mut Warnings) {
             }
         });
         let places: Vec<Text> = places.collect();
-        (!places.is_empty()).then(|| (volume, Text::joined(&places, texts::both)))
+        if places.is_empty() { None } else { Some((volume, Text::joined(&places, texts::both))) }
     });
 
     for (volume, places) in damaged.take(WARNINGS_EACH) {

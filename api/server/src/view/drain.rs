@@ -225,9 +225,9 @@ pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<Text
     let volumes =
         state.resources_and_trash_of(Kind::Volume).filter(|volume| state.is_only_copy(volume.id, node));
 
-    let is_alone_here = |image: &&Image| match state.snapshot_of(image).filter(|_| image.is_in_replicas()) {
-        Some(snapshot) => snapshot.holders.iter().eq([&node]),
-        None => image.holders().eq([node]),
+    let is_alone_here = |image: &&Image| match state.snapshot_of(image) {
+        Some(snapshot) if image.is_in_replicas() => snapshot.holders.iter().eq([&node]),
+        Some(_) | None => image.holders().eq([node]),
     };
     let images = state.compute.images.values().filter(is_alone_here);
     // An application's package, its build and its dump are images with one name.

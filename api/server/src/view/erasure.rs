@@ -71,10 +71,11 @@ pub(crate) fn erasure(
         approved_by: record.approved_by.iter().map(ToString::to_string).collect(),
         started_at: record.started_at.into(),
         removed_at: record.removed_at.map(Into::into),
-        key_destroyed_at: record
-            .removed_at
-            .filter(|_| record.had_key && !state.keys.projects.contains_key(&id))
-            .map(Into::into),
+        key_destroyed_at: if record.had_key && !state.keys.projects.contains_key(&id) {
+            record.removed_at.map(Into::into)
+        } else {
+            None
+        },
         answered_at: now.into(),
         known_from: state.residency.holdings_known_from.into(),
         erased: erased(state, id, record),
@@ -267,9 +268,11 @@ fn outside(
                 "until the backups of the city's state from before the erasure have expired or are deleted";
             let had_project =
                 state.residency.outside.values().any(|other| is_of(other, id) && is_same_target(other, copy));
-            had_project.then(|| {
-                remaining("state_backups", "settings, wrapped key, backup password", place(copy), until)
-            })
+            if had_project {
+                Some(remaining("state_backups", "settings, wrapped key, backup password", place(copy), until))
+            } else {
+                None
+            }
         }
         _ if !is_of(copy, id) && !is_of_city => None,
         CopyPlace::Target { locked_until: Some(end), .. } => Some(RemainingData {

@@ -37,7 +37,10 @@ pub(super) fn warn_of_links(state: &State, seen: &Seen, out: &mut Warnings) {
     {
         let is_in_force = state.spec_of::<Treaty>(*id).is_some_and(|treaty| treaty.is_in_force(seen.at));
         let treaty = state.resources.get(&ResourceKey { kind: Kind::Treaty, id: *id });
-        let Some(city) = treaty.filter(|_| is_in_force).map(|resource| &resource.name) else { continue };
+        if !is_in_force {
+            continue;
+        }
+        let Some(city) = treaty.map(|resource| &resource.name) else { continue };
 
         let added = match why.contains(NO_TREATY_HERE) {
             true => out.add(

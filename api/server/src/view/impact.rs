@@ -127,7 +127,7 @@ pub(super) fn command_line(state: &State, remedies: &[Remedy], names: Names) -> 
     };
 
     let commands: Vec<String> = remedies.iter().map(command).collect();
-    (!commands.is_empty()).then(|| commands.join(" && "))
+    if commands.is_empty() { None } else { Some(commands.join(" && ")) }
 }
 
 /// How a command names a resource so that it works from any project, and the option that this needs.
@@ -137,7 +137,7 @@ fn argument(state: &State, kind: Kind, id: ResourceId, names: Names) -> (String,
         let project = projects.get(&resource.project?)?;
         let namesakes = projects.values().filter(|other| other.name == project.name).count();
         let option = if projects.len() > 1 { format!(" --project {}", project.name) } else { String::new() };
-        (names == Names::Told && namesakes == 1).then(|| (resource.name.to_string(), option))
+        if names == Names::Told && namesakes == 1 { Some((resource.name.to_string(), option)) } else { None }
     });
     named.unwrap_or_else(|| (id.to_string(), String::new()))
 }

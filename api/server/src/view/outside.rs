@@ -114,10 +114,14 @@ pub(crate) fn ending_transfers(
 
 fn ends(what: &Text, at: Timestamp, now: Timestamp) -> Option<Text> {
     let day = Day::of(at);
-    (at.since_ms(now) <= WARNING_MS).then(|| match at > now {
-        true => terms::ends_on(what, &day),
-        false => scp_client::texts::ended_on(what, &day),
-    })
+    if at.since_ms(now) <= WARNING_MS {
+        Some(match at > now {
+            true => terms::ends_on(what, &day),
+            false => scp_client::texts::ended_on(what, &day),
+        })
+    } else {
+        None
+    }
 }
 
 /// Returns a warning if the treaty that a transferred copy relies on ends soon or has ended. Public data

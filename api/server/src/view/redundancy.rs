@@ -100,7 +100,7 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<Text> {
         }
     };
     let more = causes.len().saturating_sub(NOTES_MAX);
-    let more = (more > 0).then(|| message::loss_would_stop_more(more).text());
+    let more = if more > 0 { Some(message::loss_would_stop_more(more).text()) } else { None };
     causes.into_iter().take(NOTES_MAX).map(note).chain(more).collect()
 }
 
@@ -138,7 +138,11 @@ fn warn_of_volumes(state: &State, seen: &Seen, out: &mut Warnings) {
         let wanted = usize::from(volume.replicas).min(state.nodes.len());
         // Exclude volumes with no up-to-date replica at all, because they get a separate warning.
         let is_short = (1..wanted).contains(&current_replicas(state, status).count());
-        (is_short && !is_new).then(|| (seen.names.of(&resource.name, resource.id), cause(state, status)))
+        if is_short && !is_new {
+            Some((seen.names.of(&resource.name, resource.id), cause(state, status)))
+        } else {
+            None
+        }
     });
 
     let few: Vec<(String, Text)> = few.collect();

@@ -38,11 +38,11 @@ pub(crate) fn project_data(
         .into_iter()
         .filter(|misplaced| shows_data && is_own(misplaced.node, misplaced.holding));
 
-    let abroad = residency
-        .all()
-        .last()
-        .filter(|_| shows_data)
-        .map(|residency| state.transfers_broken_by(project.id, residency));
+    let abroad = if shows_data {
+        residency.all().last().map(|residency| state.transfers_broken_by(project.id, residency))
+    } else {
+        None
+    };
     v1::ProjectData {
         project: project_reference(state, project.id),
         rules: data_rules(&residency.rules),
@@ -235,10 +235,12 @@ fn entry(state: &State, holding: Holding, held: &Held, location: Location, at: T
 /// The warnings for `status`, each as a code and a message.
 pub(super) fn matters(state: &State, now: Timestamp) -> Vec<(&'static str, String)> {
     let misplaced = state.misplaced(now).len();
-    let misplaced = (misplaced > 0).then(|| {
+    let misplaced = if misplaced > 0 {
         let what = count(misplaced, "holding");
-        ("data_misplaced", String::from(texts::where_policy_forbids_data_moved(&what)))
-    });
+        Some(("data_misplaced", String::from(texts::where_policy_forbids_data_moved(&what))))
+    } else {
+        None
+    };
 
     let ending = warnings(state, now).into_iter().map(|message| ("data_law_ends", message));
     misplaced.into_iter().chain(ending).collect()

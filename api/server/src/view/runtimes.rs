@@ -144,15 +144,17 @@ fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
 
     v1::AppRuntime {
         name: root.to_string(),
-        version: recipe.filter(|_| !added).map(|recipe| recipe.version.into()),
+        version: if added { None } else { recipe.map(|recipe| recipe.version.into()) },
         added,
         end_of_life: is_end_of_life(state, root),
         nodes: state.sandbox_nodes().filter(can_run).map(|node| node.profile.name.to_string()).collect(),
         default: is_plain
             && recipe.is_some_and(|recipe| state.default_recipe(recipe.software) == Some(recipe)),
-        supported_until: recipe
-            .filter(|_| !added)
-            .map(|recipe| Timestamp(recipe.suite.supported_until().0 - DAY_MS).into()),
+        supported_until: if added {
+            None
+        } else {
+            recipe.map(|recipe| Timestamp(recipe.suite.supported_until().0 - DAY_MS).into())
+        },
         built_at: archive.and_then(|id| Some(state.compute.images.get(&id)?.created_at.into())),
         ..Default::default()
     }
@@ -246,7 +248,8 @@ fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warning
     else {
         return;
     };
-    let message = match known.filter(|_| state.root_archive(root).is_some()) {
+    let archived = if state.root_archive(root).is_some() { known } else { None };
+    let message = match archived {
         None => message::runtime_missing(root, why),
         Some(built)
             if state.time.since_ms(built.checked_at) >= OVERDUE_MS
@@ -271,7 +274,7 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<Text> {
         let titles: Vec<String> = concerned
             .filter_map(|service| Some(format!("{} ({})", seen.name_of(service.resource)?, service.root)))
             .collect();
-        (!titles.is_empty()).then(|| named(&titles))
+        if titles.is_empty() { None } else { Some(named(&titles)) }
     };
 
     let when = match settings.update_window_h {
@@ -296,6 +299,6 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<Text> {
         .values()
         .filter(|vm| vm.control.stores.variables.lacks_2023_cas && seen.nodes_shown());
     let vms: Vec<String> = vms.map(|vm| seen.names.of(&vm.spec.name, vm.id)).collect();
-    let secure_boot = (!vms.is_empty()).then(|| named(&vms).colon(&super::hardware::OLD_CAS));
+    let secure_boot = if vms.is_empty() { None } else { Some(named(&vms).colon(&super::hardware::OLD_CAS)) };
     [outdated, unmaintained, secure_boot].into_iter().flatten().collect()
 }

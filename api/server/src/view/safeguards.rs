@@ -86,7 +86,11 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<Text> {
         let keys = seen.without_outside_backup.iter().filter(|key| key.kind == kind);
         let names: Vec<String> = keys.filter_map(|key| seen.name_of(state.resources.get(key)?)).collect();
         let count = plural(names.len() as u64, noun);
-        (!names.is_empty()).then(|| texts::no_backup_outside_servers_known(&count, &named(&names), &remedy))
+        if names.is_empty() {
+            None
+        } else {
+            Some(texts::no_backup_outside_servers_known(&count, &named(&names), &remedy))
+        }
     };
 
     let alerts = texts::no_alert_address_set_so().colon(&"scpctl alert add --help");

@@ -59,7 +59,11 @@ fn disk_names(state: &State, node: &Node, disk: Option<u32>) -> Option<(Text, St
     let name = &node.profile.name;
     let Some(short) = disk else { return Some((texts::system_disk(&name), name.to_string())) };
     let (id, disk) = state.disks_on(node.id).find(|(id, _)| LiveNode::short(*id) == short)?;
-    disk.faulty_since.is_none().then(|| (texts::disk(&disk.seen.name, &name), id.to_string()))
+    if disk.faulty_since.is_none() {
+        Some((texts::disk(&disk.seen.name, &name), id.to_string()))
+    } else {
+        None
+    }
 }
 
 /// Adds the warning about a problem of one server.
@@ -182,7 +186,8 @@ fn uplinks(state: &State, out: &mut Warnings) {
         for (node, fault) in dead.take(WARNINGS_EACH) {
             let name = &node.profile.name;
             let network = &resource.name;
-            let cause = match external.gateway.filter(|_| fault == UplinkState::GatewaySilent) {
+            let silent_gateway = if fault == UplinkState::GatewaySilent { external.gateway } else { None };
+            let cause = match silent_gateway {
                 Some(gateway) => texts::gateway_answers_only_other_servers(&gateway),
                 None => {
                     let interface = external.interface.as_deref().map_or_else(texts::interface, Text::from);

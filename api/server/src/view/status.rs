@@ -76,10 +76,11 @@ impl Seen {
     pub(super) fn name_of(&self, resource: &Resource) -> Option<String> {
         let is_shown =
             |own: &BTreeSet<ProjectId>| resource.project.is_some_and(|project| own.contains(&project));
-        self.projects
-            .as_ref()
-            .is_none_or(is_shown)
-            .then(|| self.service_names().of(&resource.name, resource.id))
+        if self.projects.as_ref().is_none_or(is_shown) {
+            Some(self.service_names().of(&resource.name, resource.id))
+        } else {
+            None
+        }
     }
 
     /// Whether a node responds. One that was not contacted counts as responding.
@@ -149,7 +150,8 @@ pub(crate) fn status(state: &State, agreement: &Agreement, quorum: Quorum, seen:
 fn notes(state: &State, seen: &Seen) -> Vec<Text> {
     let is_alone = state.nodes.len() == 1 && state.resources_of(Kind::Volume).next().is_some();
     let alone = texts::disks_vms_on_server_only().colon(&"scpctl token create");
-    let diverged = super::databases::diverged_notes(state, seen.names);
+    let diverged =
+        if seen.nodes_shown() { super::databases::diverged_notes(state, seen.names) } else { Vec::new() };
     let notes = [super::tunnels::note(state), is_alone.then_some(alone), access::join_approval_note(state)];
     notes
         .into_iter()
@@ -157,7 +159,7 @@ fn notes(state: &State, seen: &Seen) -> Vec<Text> {
         .flatten()
         .chain(super::theft::note(state))
         .chain(super::theft::old_keys_note(state))
-        .chain(diverged.into_iter().filter(|_| seen.nodes_shown()).map(Text::from))
+        .chain(diverged.into_iter().map(Text::from))
         .chain(redundancy::notes(state, seen))
         .chain(super::runtimes::notes(state, seen))
         .chain(safeguards::notes(state, seen))

@@ -41,7 +41,7 @@ fn system(state: &State, node: &Node, said: Option<&LiveNode>) -> v1::Disk {
         name: "system disk".into(),
         phase: v1::DiskPhase::InUse,
         fault: None,
-        warning: disk_warning(said.filter(|_| node.is_up()), None).map(String::from),
+        warning: disk_warning(if node.is_up() { said } else { None }, None).map(String::from),
         size_mib: node.profile.capacity.disk_mib,
         offered_mib: state.offered_by_system(node).disk_mib,
         allocated_mib: allocated.saturating_sub(on_added),
@@ -78,8 +78,11 @@ pub(crate) fn added(
         name: disk.seen.name.clone(),
         phase,
         fault: disk.seen.fault.clone(),
-        warning: disk_warning(said.filter(|_| state.nodes.get(&node).is_some_and(Node::is_up)), Some(id))
-            .map(String::from),
+        warning: disk_warning(
+            if state.nodes.get(&node).is_some_and(Node::is_up) { said } else { None },
+            Some(id),
+        )
+        .map(String::from),
         size_mib: disk.seen.size_mib,
         offered_mib: state.offered_on(disk),
         allocated_mib: state.promised_on(node, id),

@@ -180,15 +180,12 @@ fn replicas_possible(state: &State, image: &Image) -> u64 {
 
 /// For an image that is a volume snapshot, returns the volume whose replicas store its data.
 fn holding_volume<'a>(state: &'a State, image: &Image) -> Option<&'a scp_model::volume::VolumeStatus> {
-    state.storage.volumes.get(&image.source?.volume).filter(|_| image.is_in_replicas())
+    if image.is_in_replicas() { state.storage.volumes.get(&image.source?.volume) } else { None }
 }
 
 fn snapshot_holders<'a>(state: &'a State, image: &'a Image) -> impl Iterator<Item = &'a scp_model::NodeId> {
-    state
-        .snapshot_of(image)
-        .filter(|_| image.is_in_replicas())
-        .into_iter()
-        .flat_map(|snapshot| &snapshot.holders)
+    let snapshot = if image.is_in_replicas() { state.snapshot_of(image) } else { None };
+    snapshot.into_iter().flat_map(|snapshot| &snapshot.holders)
 }
 
 fn replicas_held(state: &State, image: &Image) -> u64 {

@@ -32,8 +32,11 @@ pub fn authority(state: &State) -> v1::Authority {
 
 pub(super) fn note(state: &State) -> Option<Text> {
     let at = state.city.as_ref()?.former_authorities.first()?.replaced_at;
-    (state.time.since_ms(at) < NOTED_FOR_MS)
-        .then(|| texts::city_ca_replaced_on_clients(&v1::Time(at)).colon(&"scpctl encryption exposure"))
+    if state.time.since_ms(at) < NOTED_FOR_MS {
+        Some(texts::city_ca_replaced_on_clients(&v1::Time(at)).colon(&"scpctl encryption exposure"))
+    } else {
+        None
+    }
 }
 
 /// Describes what a theft has exposed. `current` are the nodes whose certificates are all from the present
@@ -62,7 +65,7 @@ fn step(code: &str, what: impl Into<String>, remedy: impl Into<String>) -> v1::E
 /// Formats names as "a, b and 3 more", or returns `None` if there are none.
 fn listed(names: impl Iterator<Item = String>) -> Option<String> {
     let names: Vec<String> = names.collect();
-    (!names.is_empty()).then(|| named(&names).into())
+    if names.is_empty() { None } else { Some(named(&names).into()) }
 }
 
 fn name(state: &State, resource: &Resource) -> String {
@@ -189,14 +192,17 @@ fn data(state: &State, city: &City) -> Vec<v1::ExposureStep> {
 }
 
 pub(super) fn old_keys_note(state: &State) -> Option<Text> {
-    (state.keys.rotation() > 0 && !data_with_old_keys(state).is_empty())
-        .then(|| message::old_keys_remain().text())
+    if state.keys.rotation() > 0 && !data_with_old_keys(state).is_empty() {
+        Some(message::old_keys_remain().text())
+    } else {
+        None
+    }
 }
 
 /// Builds a remediation step that lists all affected objects in `names`; `None` if there are none.
 fn old_key(code: &str, what: &str, names: &[String], remedy: &str) -> Option<v1::ExposureStep> {
     let what = format!("{what} with an old key: {}", names.join(", "));
-    (!names.is_empty()).then(|| step(&format!("old_key_{code}"), what, remedy))
+    if names.is_empty() { None } else { Some(step(&format!("old_key_{code}"), what, remedy)) }
 }
 
 fn pinned(state: &State, kind: Kind) -> Vec<String> {

@@ -21,7 +21,7 @@ pub(crate) fn how_to_install() -> Text {
 fn names<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<Text> {
     let mut names: Vec<String> = nodes.map(|node| node.profile.name.to_string()).collect();
     names.sort();
-    (!names.is_empty()).then(|| named(&names))
+    if names.is_empty() { None } else { Some(named(&names)) }
 }
 
 pub(crate) fn without_wireguard(state: &State) -> Option<Text> {

@@ -206,7 +206,7 @@ fn warn_of_dropped(state: &State, partner: &Name, now: Timestamp, names: Names, 
 
     let target = state.target_in(partner).map(|(name, _)| name);
     let saved = state.backups.repositories.iter().filter_map(|(key, repository)| {
-        key.project.filter(|_| Some(&key.target) == target && !repository.catalog.is_empty())
+        if Some(&key.target) == target && !repository.catalog.is_empty() { key.project } else { None }
     });
     let dropped: BTreeSet<_> = sent
         .chain(saved)

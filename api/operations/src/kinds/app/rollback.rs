@@ -215,7 +215,8 @@ impl Plan {
     fn template(&self, run: &Run) -> Result<Template, Problem> {
         let state = &run.call.state;
         let app = self.app(run)?;
-        let release = app.status.releases.get(&self.release).filter(|_| next_number(app) == self.next);
+        let release =
+            if next_number(app) == self.next { app.status.releases.get(&self.release) } else { None };
         let release =
             release.ok_or_else(|| refused(&app.resource.name, "has got another release meanwhile"))?;
         let mut template = rollback::restored(state, &app.spec.template, release);

@@ -212,7 +212,11 @@ fn baseline_of_failure(call: &Call, node: NodeId) -> Option<Baseline> {
         upgrades.filter(|operation| operation.is_published || operation.checkpoints.contains_key("faults"));
     let saved = &started.max_by_key(|operation| operation.epoch)?.checkpoints;
     let server: NodeId = saved.get(STAGE)?.split(' ').next()?.parse().ok()?;
-    let faults = saved.get("faults").filter(|_| server == node)?.clone();
+    if server != node {
+        return None;
+    }
+
+    let faults = saved.get("faults")?.clone();
     Some(Baseline { faults, before: serde_json::from_str(saved.get("before")?).ok()? })
 }
 

@@ -122,7 +122,8 @@ async fn use_snapshot(
     let parts = call.state.vm_snapshot(source.snapshot.vm, &source.snapshot.name);
     for (volume, id) in volumes.iter_mut().zip(&source.volumes) {
         let part = parts.iter().find(|(_, part)| part.source.id == *id);
-        let Some((image, _)) = part.filter(|_| parts.len() == source.volumes.len()) else {
+        let part = if parts.len() == source.volumes.len() { part } else { None };
+        let Some((image, _)) = part else {
             return Err(Problem::new(Code::WrongState, "the VM's disks changed while it was cloned")
                 .remedy("Clone it again."));
         };

@@ -122,11 +122,16 @@ fn subject(volume: ResourceId) -> Subject {
 
 /// Returns the changes that record a private image's source volume, if that volume is in the same project.
 fn source_changes(call: &Call, work: &CopyImage) -> Vec<ImageChange> {
-    let (state, &CopySource::Volume(volume)) = (&call.state, &work.source) else { return Vec::new() };
+    let state = &call.state;
+    let CopySource::Volume(volume) = work.source else { return Vec::new() };
     let is_wanted =
         work.visibility == Visibility::Private && state.project_of(subject(volume)) == Some(work.project);
 
-    state.spec_of::<Volume>(volume).filter(|_| is_wanted).map_or_else(Vec::new, |spec| {
+    if !is_wanted {
+        return Vec::new();
+    }
+
+    state.spec_of::<Volume>(volume).map_or_else(Vec::new, |spec| {
         let source = ImageSource { volume, size_mib: spec.size_mib, clone: None };
         vec![ImageChange::Source(source), ImageChange::ClassOf(volume)]
     })

@@ -104,8 +104,9 @@ pub(crate) async fn list_service_backups(
     Params(query): Params<v1::ServiceBackupsQuery>,
 ) -> Answer {
     let projects = projects(&call, query.project.as_deref())?;
-    let covered = projects.iter().filter(|_| !call.state.backups.targets.is_empty());
+    let covered = if call.state.backups.targets.is_empty() { BTreeMap::new() } else { projects };
     let mut items: Vec<_> = covered
+        .iter()
         .flat_map(|(id, name)| view::services(&call.state, *id, name, query.name.as_deref()))
         .collect();
     items.sort_by(|a, b| (&a.project.name, &a.name, &a.kind).cmp(&(&b.project.name, &b.name, &b.kind)));

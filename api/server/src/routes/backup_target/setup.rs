@@ -191,7 +191,8 @@ fn country(call: &Call, text: Option<&str>, location: &TargetLocation) -> Result
         };
     }
 
-    let country = given.or(state.city.as_ref().map(|city| city.country).filter(|_| location.is_on_site()));
+    let own_country = state.city.as_ref().map(|city| city.country);
+    let country = if location.is_on_site() { given.or(own_country) } else { given };
     if country.is_none() && state.residency.projects.keys().any(|project| state.has_policy(*project)) {
         return Err(invalid("country", texts::needed_because_project_policy_restricts()));
     }

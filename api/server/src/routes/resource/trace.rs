@@ -96,7 +96,8 @@ fn owner(look: &Look<'_>, address: IpAddr) -> Option<End> {
         let floating = floating.and_then(|id| look.state.spec_of::<FloatingIp>(*id)?.address);
         match floating.map(IpAddr::V4) == Some(address) {
             true => spec.vm.map(End::Floating),
-            false => spec.vm.filter(|_| spec.addresses.contains(&address)).map(End::Vm),
+            false if spec.addresses.contains(&address) => spec.vm.map(End::Vm),
+            false => None,
         }
     })
 }

@@ -159,7 +159,7 @@ impl Served for Volume {
         after: &Self,
         body: &Self::Change,
     ) -> Result<(), Problem> {
-        let image = after.image.filter(|_| after.is_reverted_from(self));
+        let image = if after.is_reverted_from(self) { after.image } else { None };
         let Some(image) = image.and_then(|id| state.compute.images.get(&id)) else { return Ok(()) };
         if state.has_snapshot(resource.id, image.id) {
             return Ok(());

@@ -153,7 +153,9 @@ impl Recovery<'_> {
             }
 
             let is_eager = self.run.record().is_some_and(|record| record.attempts <= EAGER_ATTEMPTS);
-            if let Some(node) = round.elsewhere.filter(|_| is_eager || self.postponed.is_empty()) {
+            if let Some(node) = round.elsewhere
+                && (is_eager || self.postponed.is_empty())
+            {
                 return self.hand_over(node).await;
             }
 
@@ -164,12 +166,15 @@ impl Recovery<'_> {
             let is_early = plan
                 .iter()
                 .any(|lost| matches!(&lost.source, RecoverySource::Unlisted(key) if is_unlisted(key)));
-            if let Some(target) = pending.filter(|_| !is_early) {
+            if let Some(target) = pending
+                && !is_early
+            {
                 let end = ChangeTarget { target, change: TargetChange::EndRecovery };
                 self.run.commit(Command::ChangeTarget(Box::new(end))).await?;
             }
 
-            let Some((_, why)) = round.waiting.first().filter(|_| idle < IDLE_MAX) else {
+            let awaited = if idle < IDLE_MAX { round.waiting.first() } else { None };
+            let Some((_, why)) = awaited else {
                 round.waiting.iter().for_each(|(subject, why)| self.fail(*subject, why));
                 return Ok(());
             };

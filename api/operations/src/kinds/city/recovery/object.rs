@@ -117,7 +117,9 @@ async fn restore_volume(run: &mut Run, source: &Source, key: ResourceKey) -> Res
     let (resource, volume) = known.ok_or_else(|| Problem::not_found("volume", &id.to_string()))?;
 
     let saved = source.backup.volumes().get(&id).copied();
-    if let Some(saved) = saved.filter(|_| state.fill_of(id).is_none()) {
+    if let Some(saved) = saved
+        && state.fill_of(id).is_none()
+    {
         let size_mib = saved.size_bytes.div_ceil(1 << 20);
         // Grow the volume if it was enlarged after the city's state was backed up.
         if size_mib > volume.size_mib {

@@ -99,7 +99,9 @@ async fn log(call: &Call, key: ResourceKey, query: v1::AppLogQuery) -> Answer {
 
     let mut log = v1::AppLog { lines: Vec::new(), unreachable: Vec::new() };
     for (node, lines) in join_all(asked.collect::<Vec<_>>()).await {
-        log.unreachable.extend(lines.is_none().then(|| node.clone()));
+        if lines.is_none() {
+            log.unreachable.push(node.clone());
+        }
         log.lines.extend(lines.into_iter().flatten().map(|line| v1::AppLogLine {
             time_us: line.time_us,
             node: node.clone(),

@@ -60,7 +60,8 @@ pub(crate) async fn deploy_package(
 
     // If the city cannot store operations yet, detect a retried request by checking whether its package is already in use.
     let released = || {
-        call.state.compute.images.get(&package).filter(|_| call.state.archives_in_use().contains(&package))
+        let archive = call.state.compute.images.get(&package)?;
+        if call.state.archives_in_use().contains(&package) { Some(archive) } else { None }
     };
     if let Some(project) = started.or_else(|| Some(released()?.project)) {
         call.may(Action::ResourceManage, Scope::Project(project))?;

@@ -53,8 +53,8 @@ mod tests {
 
     #[test]
     fn only_a_new_job_without_a_zone_gets_the_default() {
-        let (default, in_utc) =
-            (Some("Europe/Lisbon"), CronJob { schedule: "0 1 * * *".into(), command: "true".into() });
+        let default = Some("Europe/Lisbon");
+        let in_utc = CronJob { schedule: "0 1 * * *".into(), command: "true".into() };
 
         assert_eq!(schedule("0 2 * * *", None, default), "CRON_TZ=Europe/Lisbon 0 2 * * *");
         assert_eq!(schedule("0 2 * * *", Some(&in_utc), default), "0 2 * * *");

@@ -10,7 +10,8 @@ use crate::{Code, texts, v1::Problem};
 /// later by the database proxy.
 pub(crate) fn check_password(call: &Call, login: &DatabaseLogin) -> Result<(), Problem> {
     let found = call.find_resource(Kind::Database, &login.name, None)?;
-    let (name, Spec::Database(database)) = (&found.name, &found.spec) else { return Ok(()) };
+    let Spec::Database(database) = &found.spec else { return Ok(()) };
+    let name = &found.name;
     let user = match &login.user {
         Some(user) => database.users.iter().find(|(listed, _)| listed.as_str() == user.as_str()),
         None => database.users.get_key_value(name).or_else(|| database.users.iter().next()),

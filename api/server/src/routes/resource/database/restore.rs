@@ -64,7 +64,7 @@ pub(super) fn source<'a>(
             // Until an upgraded database has its first full backup, the latest restorable time is from before
             // the upgrade.
             let is_new = !source.period().contains(backup.full_at) || backup.full_at == Timestamp(0);
-            let last = source.former_versions.last().filter(|_| is_new).map(|former| former.until);
+            let last = if is_new { source.former_versions.last().map(|former| former.until) } else { None };
             let period = to
                 .or(aside)
                 .or(last)
@@ -135,7 +135,8 @@ mod tests {
             primary: Some(first),
             ..DatabaseStatus::default()
         };
-        let (serving, starting) = (member(MemberPhase::Serving, false), member(MemberPhase::Starting, false));
+        let serving = member(MemberPhase::Serving, false);
+        let starting = member(MemberPhase::Starting, false);
 
         let without_replica = status(serving.clone(), starting.clone());
         assert!(can_archive(&without_replica, |node| node == first));

@@ -43,7 +43,8 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
     let root = optional(body.acme_root.as_deref(), before.root.as_deref());
     let is_same_ca = before.directory == directory;
     let former_id = before.external_account.as_ref().map(|account| account.id.clone());
-    let external_account = external_account(before.external_account.filter(|_| is_same_ca), body, invalid);
+    let kept_account = if is_same_ca { before.external_account } else { None };
+    let external_account = external_account(kept_account, body, invalid);
     let is_same_customer = external_account.as_ref().map(|account| &account.id) == former_id.as_ref();
     let account =
         if is_same_ca && is_same_customer && before.contact == contact { before.account } else { None };
@@ -154,15 +155,18 @@ fn tsig_key(text: &str) -> Option<MacKey> {
     };
 
     let is_name = name.len() <= 253 && name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_.".contains(&c));
-    (is_name && TSIG_ALGORITHMS.contains(&algorithm.as_str()))
-        .then(|| MacKey { id: format!("{algorithm}:{name}"), secret })
+    if is_name && TSIG_ALGORITHMS.contains(&algorithm.as_str()) {
+        Some(MacKey { id: format!("{algorithm}:{name}"), secret })
+    } else {
+        None
+    }
 }
 
 /// Normalises a secret to standard Base64. Accepts the standard and URL-safe alphabets, with or without padding.
 fn base64_secret(text: &str) -> Option<String> {
     let text = text.trim().trim_end_matches('=').replace('-', "+").replace('_', "/");
     let bytes = BASE64_NOPAD.decode(text.as_bytes()).ok()?;
-    (1..=KEY_BYTES_MAX).contains(&bytes.len()).then(|| BASE64.encode(&bytes))
+    if (1..=KEY_BYTES_MAX).contains(&bytes.len()) { Some(BASE64.encode(&bytes)) } else { None }
 }
 
 #[cfg(test)]

@@ -27,8 +27,7 @@ use crate::v1::{BackupTargetAddress, Time};
 /// Default path of the Unix socket on which `scpd` serves the local root user.
 pub const SOCKET_PATH: &str = "/run/scp/scpd.sock";
 /// Query string for the `init` and `begin-again` routes, sent by a caller that is about to enable encryption
-/// by setting a recovery code. The server refuses new data until then. It is not a body field, because
-/// release 0.3 rejects unknown fields but ignores the query.
+/// by setting a recovery code. The server refuses new data until then.
 pub const REQUIRE_ENCRYPTION: &str = "encryption=required";
 
 /// What a server shows on its local screen: how to reach the browser setup or, once the server is in a city, the web console.

@@ -9,7 +9,7 @@
 //! - A response waits at most [`WRITTEN_WITHIN`] for its entry, and never fails because of it.
 //!
 //! # Caveats
-//! - Without a quorum, or below level 3, the attempt is only in the log of `scpd`. Counts are lost when `scpd` stops.
+//! - Without a quorum, the attempt is only in the log of `scpd`. Counts are lost when `scpd` stops.
 
 use std::{
     cell::RefCell,
@@ -338,9 +338,7 @@ async fn limited(server: &Server, class: Class, actor: Actor, record: RecordAtte
 }
 
 async fn write(cluster: Arc<dyn Consensus>, actor: Actor, record: RecordAttempt) {
-    let has_leader = cluster.leader().is_some();
-    let is_known = cluster.read(Consistency::Stale).await.is_ok_and(|read| read.state.level >= Level::THIRD);
-    if !(has_leader && is_known) {
+    if cluster.leader().is_none() {
         return tracing::info!(?actor, ?record, "an attempt is not in the audit log");
     }
 

@@ -56,7 +56,7 @@ pub struct FakeCity {
     pub cluster: Arc<TestCluster>,
     pub api: Api,
     pub router: Router,
-    tokens: BTreeMap<&'static str, String>,
+    pub tokens: BTreeMap<&'static str, String>,
 }
 
 impl FakeCity {

@@ -44,11 +44,7 @@ impl Witnesses {
 
     async fn exchange_with(&self, place: NodeAddress, number: u64) -> io::Result<u64> {
         let request = format!("sequence {} {} {number}", self.database, self.way.me);
-        let mut stream = match self.way.ask(place, &request).await {
-            // Release 0.2 does not know the request.
-            Err(error) if error.to_string().starts_with("nobody understands") => return Ok(0),
-            stream => stream?,
-        };
+        let mut stream = self.way.ask(place, &request).await?;
         let stored = stream.read_u64().await?;
 
         // The gateway logs a warning for a connection that is not closed from both ends.

@@ -29,14 +29,7 @@ pub struct Limits {
     /// Time limit for draining the connections of a process that has been replaced.
     pub drain_time: Duration,
     /// Interval between checks of a staff session that is in use.
-    #[serde(default = "default_recheck_interval")]
     pub recheck_interval: Duration,
-}
-
-/// The interval used for settings from an `scpd` of release 0.3, which lack the field. Such an `scpd` can
-/// start this program during an upgrade.
-fn default_recheck_interval() -> Duration {
-    Duration::from_secs(45)
 }
 
 impl Default for Limits {
@@ -50,7 +43,7 @@ impl Default for Limits {
             response_time: Duration::from_secs(300),
             stream_idle_time: Duration::from_secs(3_600),
             drain_time: Duration::from_secs(600),
-            recheck_interval: default_recheck_interval(),
+            recheck_interval: Duration::from_secs(45),
         }
     }
 }

@@ -39,7 +39,7 @@ use crate::{
 
 const BLOCK_BYTES: u64 = 1 << 20;
 
-/// Whether this operation can write a backup directly into a volume, which is not possible during an upgrade from release 0.3.
+/// Whether this operation can write a backup directly into a volume.
 pub(crate) fn can_fill(run: &Run) -> bool {
     run.record().is_some() && restores(&run.call).is_ok()
 }

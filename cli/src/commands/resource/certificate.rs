@@ -77,7 +77,7 @@ impl Files {
         let empty = CertificateFiles::default();
         Ok(match &texts[..] {
             [] => None,
-            // Send the chain and the key as separate text fields where possible, because release 0.3 accepts nothing else.
+            // Send the chain and the key as separate fields, so that `--key` wins over a key in the certificate's file.
             [Some(chain), Some(key)] if self.key.is_some() => {
                 Some(CertificateFiles { chain: chain.clone(), key: key.clone(), ..empty })
             }

@@ -128,7 +128,8 @@ fn is_clone(volume: &Volume) -> bool {
     volume.image.is_some() && !volume.flattened
 }
 
-/// Fails unless the in-sync replicas have the same contents. Returns false if release 0.3 prevents the comparison.
+/// Fails unless the in-sync replicas have the same contents. Returns false if the comparison was
+/// [skipped](scp_client::v1::ReplicaDifferences::skipped).
 async fn compare(app: &App, name: &str, id: &str) -> Result<bool> {
     let client = app.client().await?;
     let mut next = Some(0);

@@ -45,6 +45,7 @@ pub use self::{
 use crate::{
     Detection, Files, Result, Settings, Topic, detect,
     detect::{
+        Cause,
         index::{Index, depth},
         source::{Source, Syntax},
     },
@@ -258,17 +259,16 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
 
 /// Adds the findings of detection, which `app push` would print, to the analysis.
 fn adopt(detection: &Detection, stated: &Settings, findings: &mut Findings) {
-    let is_about_version =
-        |reason: &str| reason.contains("--runtime php7.4") || reason.contains("app analyse");
     for finding in &detection.findings {
         let reason = &finding.reason;
         let observation = match finding.topic {
-            Topic::Warning if is_about_version(reason) => continue,
+            Topic::Warning if finding.cause == Some(Cause::OutdatedPhp) => continue,
             Topic::Command if stated.command.is_some() => continue,
             Topic::Runtime => continue,
             Topic::Warning | Topic::DisposableWarning => {
                 let (message, advice) = reason.split_once(". ").unwrap_or((reason, ""));
-                let subject = if reason.contains("SQLite") { Subject::Database } else { Subject::Settings };
+                let subject =
+                    if finding.cause == Some(Cause::Sqlite) { Subject::Database } else { Subject::Settings };
                 Observation::warning(subject, message, advice)
             }
             Topic::InnerTls => Observation::warning(
@@ -280,7 +280,7 @@ fn adopt(detection: &Detection, stated: &Settings, findings: &mut Findings) {
                 let (message, advice) = reason.rsplit_once(". ").unwrap_or((reason, ""));
                 Observation { advice: advice.into(), ..Observation::note(Subject::PrivateFiles, message) }
             }
-            Topic::Shared if reason.contains("suggests") => {
+            Topic::Shared if finding.cause == Some(Cause::DirectoryName) => {
                 Observation::note(Subject::Files, reason).suspected()
             }
             Topic::Shared => Observation::note(Subject::Files, reason),

@@ -72,6 +72,20 @@ pub struct Finding {
     pub line: Option<usize>,
     /// The consequence of the finding.
     pub reason: String,
+    /// Only the advisor reads this, in the process that detects.
+    #[serde(skip)]
+    pub(crate) cause: Option<Cause>,
+}
+
+/// The causes that the advisor treats differently from the other findings of their topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The code needs an old version of PHP.
+    OutdatedPhp,
+    /// The application keeps its data in SQLite.
+    Sqlite,
+    /// The only evidence is a directory's name.
+    DirectoryName,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -126,7 +140,7 @@ impl Detection {
 
 impl Finding {
     pub(crate) fn new(topic: Topic, file: &str, reason: impl Into<String>) -> Self {
-        Self { topic, file: file.to_owned(), line: None, reason: reason.into() }
+        Self { topic, file: file.to_owned(), line: None, reason: reason.into(), cause: None }
     }
 }
 

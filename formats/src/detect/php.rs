@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use self::version::{Evidence, Need};
 use super::{
-    Detection, Finding, Topic, constraint,
+    Cause, Detection, Finding, Topic, constraint,
     index::{Index, pattern},
     shared::Written,
 };
@@ -98,6 +98,7 @@ fn warn_of_version(found: &mut Detection) {
     let constructs = found.php.constructs.iter().filter(|construct| construct.removed_in == removed_in);
     found.findings.extend(constructs.take(LEGACY_FINDINGS_MAX).map(|construct| Finding {
         line: construct.line,
+        cause: Some(Cause::OutdatedPhp),
         ..Finding::new(
             Topic::Warning,
             &construct.file,
@@ -126,7 +127,14 @@ fn product_directories(index: &Index<'_>, root: &str) -> Vec<Written> {
 
     let written = |(file, product, directory): (String, &str, String)| {
         let evidence = texts::stores_uploads_there(&product);
-        index.has(&file).then_some(Written { directory, file, line: None, evidence, is_certain: true })
+        index.has(&file).then_some(Written {
+            directory,
+            file,
+            line: None,
+            evidence,
+            cause: None,
+            is_certain: true,
+        })
     };
     products.filter_map(written).collect()
 }
@@ -179,7 +187,14 @@ fn directories_in(index: &Index<'_>, root: &str, file: &str, text: &str) -> Vec<
                 if call.is_some() { texts::line_writes() } else { texts::code_writes_files_line_names() };
             let directory = directory.clone();
             let file = file.to_owned();
-            written.push(Written { directory, file, line: Some(number), evidence, is_certain: false });
+            written.push(Written {
+                directory,
+                file,
+                line: Some(number),
+                evidence,
+                cause: None,
+                is_certain: false,
+            });
         }
     }
     written

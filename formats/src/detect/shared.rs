@@ -9,7 +9,7 @@ use regex::Regex;
 use scp_model::Text;
 
 use super::{
-    Detection, Finding, Topic,
+    Cause, Detection, Finding, Topic,
     index::{Index, depth, is_foreign, pattern},
 };
 use crate::{SharedDirectory, config, path, texts};
@@ -75,6 +75,7 @@ pub(super) struct Written {
     pub file: String,
     pub line: Option<usize>,
     pub evidence: Text,
+    pub cause: Option<Cause>,
     /// The directory is for uploads by definition, so scripts in it are not the application's code.
     pub is_certain: bool,
 }
@@ -87,7 +88,7 @@ pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, found: &mut 
     written.dedup_by(|later, earlier| later.directory == earlier.directory);
 
     let mut shared: Vec<SharedDirectory> = Vec::new();
-    for Written { directory, file, line, evidence, is_certain } in written {
+    for Written { directory, file, line, evidence, cause, is_certain } in written {
         let is_compiled = COMPILED.iter().any(|compiled| path::is_within(&directory, compiled));
         let is_covered = shared.iter().any(|outer| path::is_within(&directory, &outer.path));
         if is_compiled || is_covered || index.has(&directory) {
@@ -103,12 +104,13 @@ pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, found: &mut 
         }
 
         let reason = texts::shared_between_instances(&directory, &evidence).into();
-        found.findings.push(Finding { topic: Topic::Shared, file, line, reason });
+        found.findings.push(Finding { topic: Topic::Shared, file, line, reason, cause });
 
         let is_sqlite = |file: &&str| ["sqlite", "sqlite3", "db"].contains(&&*path::extension(file));
         if let Some(database) = index.below(&directory).find(is_sqlite) {
             let reason = "SQLite is slow on a share, and in WAL mode serves one server at a time. Use --instances 1, or a managed database";
-            found.note(Topic::DisposableWarning, database, reason);
+            let warning = Finding::new(Topic::DisposableWarning, database, reason);
+            found.findings.push(Finding { cause: Some(Cause::Sqlite), ..warning });
         }
         shared.push(SharedDirectory { path: directory, share: None });
     }
@@ -138,6 +140,7 @@ fn by_name(index: &Index<'_>, directory: &str) -> Option<Written> {
             file: format!("{directory}/"),
             line: None,
             evidence: texts::name_suggests_application_writes(),
+            cause: Some(Cause::DirectoryName),
             is_certain: false,
         },
     )
@@ -187,6 +190,7 @@ pub(super) fn upload_settings(index: &Index<'_>, extensions: &[&str]) -> Vec<Wri
             file: file.to_owned(),
             line,
             evidence,
+            cause: None,
             is_certain: false,
         })
     };

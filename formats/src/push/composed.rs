@@ -187,6 +187,7 @@ fn finding(observation: &Observation) -> Finding {
         topic: if observation.severity == Severity::Note { Topic::Runtime } else { Topic::Warning },
         file: observation.file.clone().unwrap_or_default(),
         line: observation.line,
+        cause: None,
         reason: if observation.advice.is_empty() {
             observation.message.to_string()
         } else {

@@ -10,7 +10,7 @@ use crate::{
     Settings,
     config::{self, line_at},
     detect::{
-        Detection, Topic,
+        Cause, Detection, Finding, Topic,
         index::{Index, depth, pattern},
         shared::Written,
         source::{Source, Syntax},
@@ -89,6 +89,7 @@ pub(super) fn inspect(
         file,
         line: Some(media.line),
         evidence,
+        cause: None,
         is_certain: false,
     })
 }
@@ -232,6 +233,10 @@ fn warn(index: &Index<'_>, settings: &Assignments, found: &mut Detection) {
     {
         let reason = "the database is SQLite: each instance has its own file, which is lost with the instance. Read \
                       DATABASE_URL in the settings, and push with --db postgres";
-        found.note_at(Topic::DisposableWarning, &databases.file, line_at(&text, offset), reason);
+        found.findings.push(Finding {
+            line: Some(line_at(&text, offset)),
+            cause: Some(Cause::Sqlite),
+            ..Finding::new(Topic::DisposableWarning, &databases.file, reason)
+        });
     }
 }

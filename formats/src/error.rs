@@ -16,8 +16,12 @@ pub struct Error {
 pub enum ErrorKind {
     /// A local file could not be read or written.
     Io,
-    /// The package is damaged, unsafe, too large or of an unsupported format.
+    /// A local file could not be written, because its disk is full.
+    DiskFull,
+    /// The package is damaged, unsafe, of an unsupported format, or has too many entries.
     Package,
+    /// The unpacked package exceeds the [limit on its size](crate::Limits::bytes).
+    TooLarge,
     /// A configuration file or a flag is invalid.
     Settings,
     /// The package does not show how to run it.
@@ -27,6 +31,16 @@ pub enum ErrorKind {
 impl Error {
     pub(crate) fn io(message: impl Into<String>) -> Self {
         Self { kind: ErrorKind::Io, message: message.into() }
+    }
+
+    /// An error of writing a file, whose kind tells whether the disk is full.
+    pub(crate) fn unwritten(cause: &io::Error, message: String) -> Self {
+        let is_full = cause.kind() == io::ErrorKind::StorageFull;
+        Self { kind: if is_full { ErrorKind::DiskFull } else { ErrorKind::Io }, message }
+    }
+
+    pub(crate) fn too_large(message: String) -> Self {
+        Self { kind: ErrorKind::TooLarge, message }
     }
 
     pub(crate) fn package(message: impl Into<String>) -> Self {
@@ -47,10 +61,11 @@ impl Error {
 
     pub(crate) fn temporary(error: io::Error) -> Self {
         let directory = std::env::temp_dir();
-        Self::io(format!(
+        let message = format!(
             "cannot use a temporary file in {}: {error}. Set TMPDIR to a directory with free space",
             directory.display()
-        ))
+        );
+        Self::unwritten(&error, message)
     }
 
     pub(crate) fn damaged(place: impl Display, cause: impl Display) -> Self {

@@ -50,7 +50,7 @@ impl Limits {
             return Ok(());
         }
 
-        Err(Error::package(format!(
+        Err(Error::too_large(format!(
             "the package exceeds the limit of {} MiB unpacked at {name:?}. {}",
             self.bytes >> 20,
             Self::REMEDY
@@ -173,8 +173,8 @@ impl Package {
         let mut package = Self::empty(workspace, bad_links);
         match unpacked.and_then(|unpacked| package.adopt(unpacked, name, 0)) {
             Ok(()) => Ok(package),
-            Err(error) if error.kind == ErrorKind::Package => {
-                Err(Error::package(texts::explanation(&name, &error)))
+            Err(error) if matches!(error.kind, ErrorKind::Package | ErrorKind::TooLarge) => {
+                Err(Error { kind: error.kind, message: texts::explanation(&name, &error).into() })
             }
             Err(error) => Err(error),
         }

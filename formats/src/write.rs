@@ -23,15 +23,16 @@ const BUFFER_BYTES: usize = 128 << 10;
 const JAR_FIRST: [&str; 2] = ["META-INF", "META-INF/MANIFEST.MF"];
 
 pub(crate) fn tar_zst(tree: &Tree, workspace: &Workspace, writer: impl Write) -> Result<()> {
-    let failed = |error: io::Error| Error::io(format!("cannot write the package: {error}"));
+    let failed = |error: io::Error| Error::unwritten(&error, format!("cannot write the package: {error}"));
     let mut encoder = zstd::Encoder::new(writer, ZSTD_LEVEL).map_err(failed)?;
     encoder.include_checksum(true).map_err(failed)?;
 
     let mut archive = tar::Builder::new(encoder);
     for (name, entry) in &tree.entries {
         workspace.check_running()?;
-        append(&mut archive, name, entry)
-            .map_err(|error| Error::io(format!("cannot add {name:?} to the package: {error}")))?;
+        append(&mut archive, name, entry).map_err(|error| {
+            Error::unwritten(&error, format!("cannot add {name:?} to the package: {error}"))
+        })?;
     }
 
     archive.into_inner().and_then(zstd::Encoder::finish).and_then(|mut writer| writer.flush()).map_err(failed)
@@ -91,7 +92,9 @@ pub(crate) fn zip(tree: &Tree, workspace: &Workspace) -> Result<FileEntry> {
                 )));
             }
         };
-        added.map_err(|error| Error::io(format!("cannot add {name:?} to the WAR or JAR: {error}")))?;
+        added.map_err(|error| {
+            Error::unwritten(&error, format!("cannot add {name:?} to the WAR or JAR: {error}"))
+        })?;
     }
 
     let finished = archive.finish().map_err(io::Error::from);

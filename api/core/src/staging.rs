@@ -122,12 +122,12 @@ impl Staging {
             |file: Option<&File>| file.map(File::try_clone).transpose().map_err(|error| unwritten(&error));
         let files = Files { input: own(input)?, output: own(output)? };
         self.reader.run(job, files, bytes_max).await.map_err(|failure| match failure {
-            Failure::Io(why) if why.contains("No space left") => disk_full(),
+            Failure::DiskFull => disk_full(),
             Failure::Io(why) => unwritten(&io::Error::other(why)),
-            Failure::Content(why) if bytes_max < usual && why.contains("MiB unpacked") => {
-                disk_full().reason(why)
-            }
-            Failure::Content(why) => Problem::new(Code::BadContent, why),
+            Failure::TooLarge(why) if bytes_max < usual => disk_full().reason(why),
+            Failure::Content(why) | Failure::TooLarge(why) => Problem::new(Code::BadContent, why),
+            Failure::DigestMismatch(_) => Problem::new(Code::BadContent, failure.to_string())
+                .remedy("Copy or export it again. If you edited it, remove its line from the .mf file."),
             Failure::Timeout => Problem::new(Code::Timeout, format!("the file is refused: {failure}"))
                 .remedy(texts::push_from_your_computer().colon(&"scpctl app push FILE")),
         })

@@ -124,8 +124,10 @@ impl From<ClientError> for Error {
 impl From<scp_formats::Error> for Error {
     fn from(error: scp_formats::Error) -> Self {
         match error.kind {
-            ErrorKind::Io => Self::failed(error.message),
-            ErrorKind::Package | ErrorKind::Settings | ErrorKind::Detection => Self::usage(error.message),
+            ErrorKind::Io | ErrorKind::DiskFull => Self::failed(error.message),
+            ErrorKind::Package | ErrorKind::TooLarge | ErrorKind::Settings | ErrorKind::Detection => {
+                Self::usage(error.message)
+            }
         }
     }
 }

@@ -32,6 +32,7 @@ fn unpacked_bytes_and_the_memory_for_paths_are_bounded() {
     let small = Workspace { limits: Limits { bytes: 1, entries: 10 }, ..Workspace::default() };
     let error = prepare_upload(&upload(["index.html".to_owned()]), Settings::default(), small).unwrap_err();
     assert!(error.message.contains("MiB unpacked"), "{error}");
+    assert_eq!(error.kind, scp_formats::ErrorKind::TooLarge);
     let deep = upload((0..120).map(|number| format!("{number}/{}f", "d/".repeat(500))));
     let error = prepare_upload(&deep, Settings::default(), Workspace::default()).unwrap_err();
     assert!(error.message.contains("the paths of the package exceed"), "{error}");

@@ -95,25 +95,24 @@ impl Job {
                     prepare_upload(&Upload { file: Arc::new(input?), name: file_name }, *flags, workspace)?;
                 json(&io::copy(&mut prepared.package.take_dump(&path)?, &mut output.ok_or_else(missing)?)?)
             }
-            Self::ReadDescriptor(read) => json(&read_descriptor(&read).map_err(Failure::Content)?),
+            Self::ReadDescriptor(read) => json(&read_descriptor(&read)?),
         }
     }
 }
 
-/// The end of the message about a descriptor that was changed after its manifest was written.
-pub const DIGEST_MISMATCH: &str = "does not match its digest in the manifest";
-
-fn read_descriptor(read: &v1::OvfRead) -> Result<v1::OvfContents, String> {
+fn read_descriptor(read: &v1::OvfRead) -> Result<v1::OvfContents, Failure> {
     let name = shown(&read.file_name);
-    let bytes = BASE64.decode(read.descriptor_base64.as_bytes()).map_err(|error| error.to_string())?;
+    let bytes = BASE64
+        .decode(read.descriptor_base64.as_bytes())
+        .map_err(|error| Failure::Content(error.to_string()))?;
     let digests = manifest::read(read.manifest.as_deref().unwrap_or_default())
-        .map_err(|why| format!("the manifest cannot be read: {why}"))?;
+        .map_err(|why| Failure::Content(format!("the manifest cannot be read: {why}")))?;
     if digests.get(&read.file_name).is_some_and(|digest| !digest.matches(&bytes[..]).unwrap_or_default()) {
-        return Err(format!("{name} {DIGEST_MISMATCH}"));
+        return Err(Failure::DigestMismatch(name.to_string()));
     }
 
     let vm = descriptor::read(&descriptor::text(&bytes), read.configuration.as_deref())
-        .map_err(|why| format!("{name} cannot be imported: {why}"))?;
+        .map_err(|why| Failure::Content(format!("{name} cannot be imported: {why}")))?;
     let checksums = digests.into_iter().map(|(name, digest)| (name, digest.to_string())).collect();
     Ok(v1::OvfContents { vm, checksums })
 }

@@ -95,6 +95,14 @@ pub(crate) enum Failure {
     /// The file is at fault.
     #[error("{0}")]
     Content(String),
+    /// The unpacked package exceeds the job's limit.
+    #[error("{0}")]
+    TooLarge(String),
+    /// The descriptor of this name was changed after its manifest was written.
+    #[error("{0} does not match its digest in the manifest")]
+    DigestMismatch(String),
+    #[error("the disk is full")]
+    DiskFull,
     /// The server is at fault.
     #[error("{0}")]
     Io(String),
@@ -106,6 +114,8 @@ impl From<scp_formats::Error> for Failure {
     fn from(error: scp_formats::Error) -> Self {
         match error.kind {
             ErrorKind::Io => Self::Io(error.message),
+            ErrorKind::DiskFull => Self::DiskFull,
+            ErrorKind::TooLarge => Self::TooLarge(error.message),
             ErrorKind::Package | ErrorKind::Settings | ErrorKind::Detection => Self::Content(error.message),
         }
     }
@@ -113,7 +123,7 @@ impl From<scp_formats::Error> for Failure {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        Self::Io(error.to_string())
+        if error.kind() == io::ErrorKind::StorageFull { Self::DiskFull } else { Self::Io(error.to_string()) }
     }
 }
 

@@ -5,7 +5,7 @@ use scp_api_core::{
     authorize::{Action, Scope},
     call::{Answer, Call, derived},
     invalid::{Invalid, Unusable, valid},
-    reader::jobs::{DIGEST_MISMATCH, Job},
+    reader::jobs::Job,
     upload::upload_place,
 };
 use scp_backend::internal;
@@ -39,18 +39,9 @@ pub(crate) async fn read_descriptor(call: Call, Body(body): Body<v1::OvfRead>) -
     let is_base64 = BASE64.decode(body.descriptor_base64.as_bytes()).is_ok();
     is_base64.then_some(()).ok_or_else(|| Problem::invalid_field("descriptor_base64", "is not base64"))?;
 
-    let read = call
-        .server
-        .shared
-        .staging
-        .read::<v1::OvfContents>(project, Job::ReadDescriptor(body), None, None)
-        .await;
-    call.ok(&read.map_err(|problem| match problem.detail.ends_with(DIGEST_MISMATCH) {
-        true => {
-            problem.remedy("Copy or export it again. If you edited it, remove its line from the .mf file.")
-        }
-        false => problem,
-    })?)
+    let staging = &call.server.shared.staging;
+    let contents: v1::OvfContents = staging.read(project, Job::ReadDescriptor(body), None, None).await?;
+    call.ok(&contents)
 }
 
 pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Body<v1::VmImport>) -> Answer {

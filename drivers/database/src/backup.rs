@@ -42,7 +42,7 @@ pub(crate) use keep::{BackupSpec, Keeper};
 pub use listing::ArchiveListing;
 pub(crate) use rehearsal::Rehearsal;
 pub(crate) use remote::{BackupNodes, BackupStores};
-pub(crate) use restore::{restore, restore_obstacle};
+pub(crate) use restore::{Unrestorable, restore, restore_obstacle};
 pub(crate) use standby::Standby;
 pub(crate) use test_restore::remove_remains;
 pub use transfer::FetchedBackup;

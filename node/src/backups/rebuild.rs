@@ -340,8 +340,11 @@ fn tolerate<T: Default>(result: engine::Result<T>, consequence: &str) -> engine:
 async fn saved_projects(open: &OpenRepository, snapshot: Digest) -> engine::Result<Vec<ProjectPassword>> {
     let json = open.repository.open(snapshot).await?.read_file(PASSWORDS).await?;
     // Drop the parser's error, because it could quote a password.
-    serde_json::from_slice(&json)
-        .map_err(|_| Error::Unreadable { path: PASSWORDS.into(), why: "it is invalid".into() })
+    serde_json::from_slice(&json).map_err(|_| Error::Unreadable {
+        path: PASSWORDS.into(),
+        why: "it is invalid".into(),
+        is_data_lost: false,
+    })
 }
 
 #[cfg(test)]

@@ -371,7 +371,7 @@ impl Search<'_> {
 }
 
 async fn read_state(reader: &Reader, snapshot: Digest) -> engine::Result<(State, Backup)> {
-    let damaged = |why: String| Error::Unreadable { path: STATE.into(), why };
+    let damaged = |why: String| Error::Unreadable { path: STATE.into(), why, is_data_lost: false };
     if !reader.is_complete(snapshot).await? {
         return Err(damaged("the backup is incomplete".into()));
     }

@@ -5,7 +5,6 @@ use std::io;
 use crate::{texts, vault::VaultError};
 
 const DETAIL_CHARS_MAX: usize = 400;
-pub(super) const DATA_LOST: &str = "its data on the target is damaged or lost";
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -43,7 +42,12 @@ pub enum Error {
     #[error("{}", texts::repository_damaged_check_target_disks(.0))]
     Damaged(String),
     #[error("{}", texts::cannot_be_read_from_backup(path, why).colon(&"scpctl backup list"))]
-    Unreadable { path: String, why: String },
+    Unreadable {
+        path: String,
+        why: String,
+        /// Whether the file's data on the target is damaged or lost.
+        is_data_lost: bool,
+    },
     /// Reading the data to be backed up failed. The backup target is not at fault.
     #[error("no backup was saved, because {path} cannot be read: {why}")]
     Source { path: String, why: String },
@@ -144,7 +148,7 @@ impl Error {
     pub fn damage(&self) -> Option<String> {
         match self {
             Self::Damaged(why) => Some(why.clone()),
-            Self::Unreadable { why, .. } if why.starts_with(DATA_LOST) => {
+            Self::Unreadable { why, is_data_lost: true, .. } => {
                 Some(format!("a backup cannot be read: {why}"))
             }
             _ => None,

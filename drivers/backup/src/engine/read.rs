@@ -29,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     ByteStream, Error, Manifest, Part, Repository, Result, SEGMENT_BYTES, VolumeMap,
-    error::{DATA_LOST, lost_pack},
+    error::lost_pack,
     manifest::{MANIFEST, segment_path},
     process::Process,
 };
@@ -170,11 +170,17 @@ impl Reader {
         mount.run(snapshot, work).await?.map_err(|error| {
             let messages = lock(&mount.process).messages();
             let error = lost_pack(&messages).map_or(error, io::Error::other);
-            let why = match error.kind() {
-                io::ErrorKind::NotFound => format!("the snapshot {snapshot} lacks it, or was forgotten"),
-                _ => format!("{DATA_LOST}: {error}"),
+            let is_data_lost = error.kind() != io::ErrorKind::NotFound;
+            let why = if is_data_lost {
+                format!("its data on the target is damaged or lost: {error}")
+            } else {
+                format!("the snapshot {snapshot} lacks it, or was forgotten")
             };
-            Error::recognize(&messages).unwrap_or_else(|| unreadable(path, &why))
+            Error::recognize(&messages).unwrap_or_else(|| Error::Unreadable {
+                path: path.to_owned(),
+                why,
+                is_data_lost,
+            })
         })
     }
 
@@ -332,5 +338,5 @@ impl Piece {
 }
 
 fn unreadable(path: &str, why: &str) -> Error {
-    Error::Unreadable { path: path.to_owned(), why: why.to_owned() }
+    Error::Unreadable { path: path.to_owned(), why: why.to_owned(), is_data_lost: false }
 }

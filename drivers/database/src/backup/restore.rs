@@ -1,6 +1,6 @@
 //! Makes a new database from the backups of another one, as it was at a moment. Files come from whichever servers have them.
 
-use std::{fs, io, path::Path, time::Duration};
+use std::{fmt, fs, io, path::Path, time::Duration};
 
 use scp_model::{
     ResourceId, Timestamp,
@@ -34,6 +34,29 @@ const ARCHIVED_WITHIN_MS: u64 = 3 * 60 * 1000;
 /// How long a restore of the latest state waits for the primary's open log. It is below the API's timeout for the check.
 const OPEN_LOG_WAIT: Duration = Duration::from_secs(8);
 const OPEN_LOG_POLL: Duration = Duration::from_millis(250);
+
+/// A failure that only another restore can overcome. Its message advises deleting the database, which suits
+/// only a new one, so other callers word their own from its parts.
+#[derive(Debug)]
+pub(crate) struct Unrestorable {
+    pub(crate) cause: String,
+    /// How to restore instead, as the end of a sentence.
+    pub(crate) remedy: String,
+}
+
+impl Unrestorable {
+    pub(crate) fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
+impl fmt::Display for Unrestorable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}. Delete this database, and {}", self.cause, self.remedy)
+    }
+}
+
+impl std::error::Error for Unrestorable {}
 
 /// Restores from a backup. The engine starts with the source database's passwords, and sets the new one
 /// itself. `logs` is a directory that it sees as `/data/restore`.
@@ -138,10 +161,10 @@ async fn archive_open_log(backup_stores: &BackupStores, of: ResourceId) {
 fn refused(from: &Restore, catalog: &Catalog, why: Refusal) -> io::Error {
     let at_least = Some(from.at_least).filter(|at| *at > Timestamp(0));
     match explain(from.to.or(from.aside).or(at_least), catalog, why) {
-        Ok((why, nearest)) => io::Error::other(format!(
-            "{REFUSED}: {why}. Delete this database, and restore the nearest moment: scpctl db restore {} --to {nearest}",
-            from.of
-        )),
+        Ok((why, nearest)) => io::Error::other(Unrestorable {
+            cause: format!("{REFUSED}: {why}"),
+            remedy: format!("restore the nearest moment: scpctl db restore {} --to {nearest}", from.of),
+        }),
         Err(awaited) => io::Error::other(awaited),
     }
 }
@@ -182,11 +205,13 @@ fn with_remedy(from: &Restore, error: io::Error) -> io::Error {
         return error;
     }
 
-    io::Error::other(format!(
-        "its disk is too small for the backup and its logs. Delete this database, and restore again with a larger --storage: \
-         scpctl db restore {} --as NAME --storage 100GiB",
-        from.of
-    ))
+    io::Error::other(Unrestorable {
+        cause: "its disk is too small for the backup and its logs".to_owned(),
+        remedy: format!(
+            "restore again with a larger --storage: scpctl db restore {} --as NAME --storage 100GiB",
+            from.of
+        ),
+    })
 }
 
 struct Sources<'a> {
@@ -214,10 +239,12 @@ impl Sources<'_> {
 
         let of = self.from.of;
         outcome.map_err(|error| match is_damaged && error.to_string() == DAMAGED {
-            true => io::Error::other(format!(
-                "{REFUSED}: the backup file {name} is damaged on every server that is up. Delete this database, and restore \
-                 an earlier moment. To make later moments restorable: scpctl db backup {of} --wait"
-            )),
+            true => io::Error::other(Unrestorable {
+                cause: format!("{REFUSED}: the backup file {name} is damaged on every server that is up"),
+                remedy: format!(
+                    "restore an earlier moment. To make later moments restorable: scpctl db backup {of} --wait"
+                ),
+            }),
             false => error,
         })
     }

@@ -12,7 +12,7 @@ use scp_model::{
 
 use super::RunningMember;
 use crate::{
-    backup,
+    backup::{self, Unrestorable},
     engine::{Site, engine_of},
     secrets::Secrets,
 };
@@ -26,12 +26,15 @@ impl RunningMember {
         let mut delays = RETRY_AFTER_S.into_iter();
         loop {
             let error = match self.restore_once(order, from).await {
-                Err(error) if order.is_restoring => error.to_string(),
+                Err(error) if order.is_restoring => error,
                 outcome => return outcome,
             };
 
             // Remove the advice to delete the database, because the failed operation undoes the restore itself.
-            let cause = error.replace(". Delete this database, and ", RESTORE_REMEDY);
+            let cause = match Unrestorable::of(&error) {
+                Some(Unrestorable { cause, remedy }) => format!("{cause}{RESTORE_REMEDY}{remedy}"),
+                None => error.to_string(),
+            };
             if cause.starts_with(RESTORE_REFUSED) || cause == RESTORE_AWAITS_LOG {
                 return Err(io::Error::other(cause));
             }

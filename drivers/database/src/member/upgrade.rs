@@ -19,7 +19,7 @@ use scp_model::{
 
 use super::RunningMember;
 use crate::{
-    backup::{self, Keeper, Rehearsal},
+    backup::{self, Keeper, Rehearsal, Unrestorable},
     conversion,
     engine::{Mode, Site, engine_of},
     place::Conversion,
@@ -203,9 +203,9 @@ impl RunningMember {
 
         // Strip the usual advice, which is meant for a new database: deleting this database would delete its
         // backups.
-        restored.map_err(|error| match error.to_string().split_once(" Delete this database") {
-            Some((cause, _)) => io::Error::other(format!(
-                "{cause} Keep this database, and restore its backups as another: scpctl db restore {of} --storage {}MiB",
+        restored.map_err(|error| match Unrestorable::of(&error) {
+            Some(Unrestorable { cause, .. }) => io::Error::other(format!(
+                "{cause}. Keep this database, and restore its backups as another: scpctl db restore {of} --storage {}MiB",
                 order.resources.disk_mib * 3
             )),
             None => error,

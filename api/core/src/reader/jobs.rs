@@ -108,7 +108,7 @@ fn read_descriptor(read: &v1::OvfRead) -> Result<v1::OvfContents, Failure> {
     let digests = manifest::read(read.manifest.as_deref().unwrap_or_default())
         .map_err(|why| Failure::Content(format!("the manifest cannot be read: {why}")))?;
     if digests.get(&read.file_name).is_some_and(|digest| !digest.matches(&bytes[..]).unwrap_or_default()) {
-        return Err(Failure::DigestMismatch(name.to_string()));
+        return Err(Failure::DigestMismatch(name));
     }
 
     let vm = descriptor::read(&descriptor::text(&bytes), read.configuration.as_deref())

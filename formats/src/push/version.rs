@@ -4,7 +4,6 @@
 //! application's current one, the city's default, then the others from the newest on. Without a statement nothing changes.
 
 use scp_client::v1;
-use scp_model::{app::Runtime, unit::root::Software};
 
 use super::{Plan, Refusal};
 use crate::{Finding, Topic, detect::requirement::Requirement, texts};
@@ -33,14 +32,6 @@ impl Plan {
             .iter()
             .find(|runtime| runtime.default && series(&language, &runtime.name).is_some())
         else {
-            // A city that still has servers of release 0.3 has only Debian 12's language versions, and may
-            // not list them by name. A request for such a version then needs no named runtime.
-            let original =
-                Runtime::from_word(&language).and_then(|runtime| Software::Language(runtime).original());
-            let is_offered = |name: &str| city.runtimes.iter().any(|runtime| runtime.name == name);
-            self.program.root.take_if(|root| {
-                original.is_some_and(|original| original.name().as_str() == root) && !is_offered(root)
-            });
             return check_runtime(&self.program, city);
         };
 

@@ -10,12 +10,11 @@ use std::{
 };
 
 use async_trait::async_trait;
-use scp_client::{client::Client, v1::Node};
+use scp_client::client::Client;
 use scp_host::program::{Limit, blocking};
 use scp_workflow::{
     Host,
     job::{Context, Input, Job, Outcome, SILENCE_MAX},
-    restart::{NodeRestart, Reboot},
 };
 
 use crate::{
@@ -57,10 +56,6 @@ impl Host for App {
 
     fn extend_wait(&self, seconds: u64) {
         App::extend_wait(self, seconds);
-    }
-
-    async fn reboot(&self, server: &Node, restart: &NodeRestart) -> Result<Reboot> {
-        crate::commands::node::restart::reboot(server, restart, self).await
     }
 
     async fn run_job(&self, job: Job, file: &str) -> Result<Outcome> {

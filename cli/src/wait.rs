@@ -1,8 +1,6 @@
 //! `--wait`: waits until an operation is complete. The wait is level-triggered: an event or a short timeout only triggers
 //! another check, so a lost event costs only a second.
 
-use std::time::Duration;
-
 use scp_client::{
     client::{Client, Watch},
     v1::{self, VmPhase},
@@ -202,25 +200,6 @@ pub async fn disk_removed(app: &App, client: &Client, id: &str, name: &str) -> R
     .await
 }
 
-/// Waits until a server has completed its requested restart.
-pub async fn restarted(app: &App, client: &Client, name: &str, ordered: Instant) -> Result<()> {
-    scp_workflow::wait::until(app, name, "check the server's console", || async {
-        let node = client.get_node(name).await?;
-        let is_new = node.live.as_ref().is_some_and(|live| began_within(live, ordered.elapsed()));
-        let is_back = is_new && node.phase != v1::NodePhase::Down;
-        Ok(if is_back { Ok(()) } else { Err("restarting".into()) })
-    })
-    .await
-}
-
-/// Whether a node started within the last `time`. The age of its last heartbeat is added to the reported
-/// uptime, so that a short uptime from before the reboot is not mistaken for a new start.
-fn began_within(live: &v1::NodeLive, time: Duration) -> bool {
-    let began =
-        live.uptime_s.map(|uptime| Duration::from_secs(uptime) + Duration::from_millis(live.heard_ms_ago));
-    began.is_some_and(|ago| ago < time)
-}
-
 /// Waits until an image has its desired number of replicas, or as many as the nodes that are up can hold.
 pub async fn replicated(app: &App, client: &Client, id: &str) -> Result<v1::Image> {
     until(app, "the image", &format!("scpctl image show {id}"), async || {
@@ -328,25 +307,6 @@ pub async fn until<T>(app: &App, name: &str, remedy: &str, look: impl AsyncFn() 
 mod tests {
     use super::*;
     use crate::testing::vm as example;
-
-    #[test]
-    fn a_server_that_restarted_a_moment_ago_is_not_taken_for_one_that_restarted_again() {
-        let heard = |uptime_s, heard_ms_ago| v1::NodeLive {
-            heard_ms_ago,
-            software: None,
-            uptime_s,
-            load_percent: None,
-            memory_mib_free: None,
-            disk_mib_free: None,
-            clock_ahead_s: None,
-        };
-
-        let ordered = Duration::from_secs(8);
-        // Stale gossip: the node had an uptime of 2 s when it went down, just after the restart request.
-        assert!(!began_within(&heard(Some(2), 7_900), ordered));
-        assert!(began_within(&heard(Some(2), 300), ordered));
-        assert!(!began_within(&heard(None, 0), ordered));
-    }
 
     #[test]
     fn running_is_reached_only_when_the_order_was_carried_out() {

@@ -28,7 +28,7 @@ use scp_model::operation::{OperationUpdate, Workflow};
 use scp_workflow::{
     Attempt, Host,
     job::{Job, Outcome},
-    restart::{NodeRestart, Reboot},
+    restart::NodeRestart,
 };
 use tokio::{sync::watch, time::sleep};
 
@@ -88,10 +88,8 @@ impl Host for Runner<'_> {
         self.extra_wait_s.fetch_max(seconds, Ordering::Relaxed);
     }
 
-    async fn reboot(&self, server: &Node, restart: &NodeRestart) -> scp_workflow::Result<Reboot> {
-        super::kinds::city::node_restart::reboot(self.run, self, server, restart)
-            .await
-            .map(|()| Reboot::Complete)
+    async fn reboot(&self, server: &Node, restart: &NodeRestart) -> scp_workflow::Result<()> {
+        super::kinds::city::node_restart::reboot(self.run, self, server, restart).await
     }
 
     async fn run_job(&self, job: Job, file: &str) -> scp_workflow::Result<Outcome> {

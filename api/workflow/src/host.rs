@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
-    Result,
+    Error, Result,
     job::{Job, Outcome},
-    restart::{NodeRestart, Reboot},
+    restart::NodeRestart,
 };
 
 /// One attempt at an operation.
@@ -36,7 +36,10 @@ pub trait Host: Sync {
     fn extend_wait(&self, seconds: u64);
     /// Reboots a server once, however many attempts call this, and waits until it is back. The reboot is the
     /// operation's point of no return.
-    async fn reboot(&self, server: &Node, restart: &NodeRestart) -> Result<Reboot>;
+    async fn reboot(&self, _server: &Node, _restart: &NodeRestart) -> Result<()> {
+        Err(Error::failed("only an operation can reboot a server"))
+    }
+
     /// Runs a job with `file` as its input. For a job with output, `file` is the path that `scpctl` writes
     /// to; an operation's runner ignores it.
     async fn run_job(&self, job: Job, file: &str) -> Result<Outcome>;

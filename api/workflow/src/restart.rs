@@ -32,14 +32,6 @@ pub struct NodeRestart {
     pub leave_vms: bool,
 }
 
-/// The outcome of [`Host::reboot`].
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Reboot {
-    Complete,
-    /// The reboot was requested but cannot be awaited, because `scpctl` runs on that server.
-    Ordered,
-}
-
 /// The state that the first attempt found, before it changed anything.
 #[derive(Serialize, Deserialize)]
 pub struct Before {
@@ -60,30 +52,18 @@ pub(crate) async fn run(restart: &NodeRestart, host: &dyn Host) -> Result<()> {
 
     let before = before(host, client, &server).await?;
     let drains = before.has_others && !restart.leave_vms;
-    let steps = async {
-        if before.has_others && !host.was_published() {
-            vacate(restart, host, client, &server).await?;
-        }
-        let reboot = host.reboot(&server, restart).await?;
-        if reboot == Reboot::Complete && drains && !before.was_cordoned {
-            client.uncordon_node(&server.id).await?;
-        }
-        Ok::<_, Error>(reboot)
-    };
-
-    let cordoned = format!("{name} takes no VMs until: scpctl node uncordon {name}");
-    let reboot = match steps.await {
-        // Without an operation, nothing undoes the drain, so tell the user that the node stays cordoned.
-        Err(error) if drains && host.attempt().is_none() => return Err(error.because(cordoned)),
-        outcome => outcome?,
-    };
-
-    if reboot == Reboot::Complete {
-        wait_for_resync(host, client, &server, &before.stale).await?;
-        host.say(format!("{name} is back."));
+    if before.has_others && !host.was_published() {
+        vacate(restart, host, client, &server).await?;
     }
-    if before.was_cordoned || drains && reboot == Reboot::Ordered {
-        host.say(cordoned);
+    host.reboot(&server, restart).await?;
+    if drains && !before.was_cordoned {
+        client.uncordon_node(&server.id).await?;
+    }
+
+    wait_for_resync(host, client, &server, &before.stale).await?;
+    host.say(format!("{name} is back."));
+    if before.was_cordoned {
+        host.say(format!("{name} takes no VMs until: scpctl node uncordon {name}"));
     }
 
     Ok(())

@@ -2,23 +2,23 @@
 
 use scp_client::{
     client::{Client, collect},
-    v1::{self, NodePhase},
+    v1,
 };
 use scp_workflow::{
     Request,
-    restart::{NodeRestart, Reboot, has_others, may_restart, ordered_note},
+    restart::{NodeRestart, has_others, may_restart, ordered_note},
     wait::{LOOK, SLOW_WORK_S},
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::{
     app::App,
     commands::{
         node::{self, impact},
-        operation, workflow,
+        operation,
     },
-    error::{CliError, Exit, Result},
-    terminal, wait,
+    error::Result,
+    terminal,
 };
 
 #[derive(Debug, clap::Args)]
@@ -38,9 +38,8 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     let server = client.get_node(&args.name).await?;
     let name = &server.name;
     let nodes = may_restart(client, &server).await?;
-    let mut request =
-        Request::NodeRestart(NodeRestart { node: server.id.clone(), leave_vms: args.leave_vms });
-    let is_operation = workflow::runs_on_servers(&mut request, app).await?;
+    let request = Request::NodeRestart(NodeRestart { node: server.id.clone(), leave_vms: args.leave_vms });
+    client.check_operation(&request, 0).await?;
 
     let has_others = has_others(&nodes, &server.id);
     let drains = has_others && !args.leave_vms;
@@ -56,9 +55,6 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
 
     impact::say(app, impact::describe(&format!("until {name} is back"), &preview));
     terminal::confirm(&format!("Restart {name}?"), args.yes)?;
-    if !is_operation {
-        return workflow::run_here(&request, app).await;
-    }
 
     let is_here = is_here(&server, app).await;
     let started = client.start_operation(&request, app.global.timeout).await?;
@@ -86,29 +82,6 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
 async fn is_here(server: &v1::Node, app: &App) -> bool {
     let Ok(local) = app.local() else { return false };
     local.status().await.is_ok_and(|status| status.node == server.id)
-}
-
-/// Reboots a server in a city that cannot run operations. Servers of release 0.3 have no boot ID.
-pub async fn reboot(server: &v1::Node, restart: &NodeRestart, app: &App) -> Result<Reboot> {
-    let client = app.client().await?;
-    let name = &server.name;
-    let is_here = is_here(server, app).await;
-    let ordered = Instant::now();
-
-    match client.restart_node(&server.id, restart.leave_vms).await.map_err(CliError::from) {
-        Ok(_) => app.out.talk(ordered_note(name)),
-        // Tolerate a lost response, because the server may go down before it replies. Its uptime later shows whether it rebooted.
-        Err(error) if !is_here && server.phase != NodePhase::Down && error.exit == Exit::Unavailable => {
-            app.out.talk(format!("{name} did not confirm the restart ({}). Waiting for it.", error.what));
-        }
-        Err(error) => return Err(error),
-    }
-
-    if is_here {
-        return Ok(Reboot::Ordered);
-    }
-
-    wait::restarted(app, client, name, ordered).await.map(|()| Reboot::Complete)
 }
 
 /// Returns the names of the VMs on a node.

@@ -230,16 +230,14 @@ fn no_treaty(city: &str) -> Problem {
 }
 
 fn in_force(name: &Name, treaty: &scp_model::treaty::Treaty, now: Timestamp) -> Result<(), Problem> {
-    let (why, remedy) = match () {
-        () if treaty.is_suspended => {
-            ("is suspended", format!("An administrator ends that: scpctl federate resume {name}"))
-        }
-        () if now >= treaty.until => (
-            "has ended",
-            format!("Make a new one: scpctl federate invite {name} --controller TEXT --until DAY"),
-        ),
-        () => return Ok(()),
+    let (why, remedy) = if treaty.is_suspended {
+        ("is suspended", format!("An administrator ends that: scpctl federate resume {name}"))
+    } else if now >= treaty.until {
+        ("has ended", format!("Make a new one: scpctl federate invite {name} --controller TEXT --until DAY"))
+    } else {
+        return Ok(());
     };
+
     Err(Problem::new(Code::NoTreaty, format!("the treaty with {name} {why}")).remedy(remedy))
 }
 

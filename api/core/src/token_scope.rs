@@ -55,7 +55,8 @@ impl Scoped {
         let mut bytes = [0; SCOPED_BYTES];
         // The top bit of the second byte says whether an API token is present. An id of all zeros cannot mean
         // "none", because it is a valid id.
-        (bytes[0], bytes[1]) = (self.methods, kind | u8::from(self.api_token.is_some()) << 7);
+        bytes[0] = self.methods;
+        bytes[1] = kind | u8::from(self.api_token.is_some()) << 7;
         bytes[2..18].copy_from_slice(project.as_bytes());
         bytes[18..].copy_from_slice(self.api_token.unwrap_or_default().0.as_bytes());
         bytes

@@ -56,7 +56,8 @@ impl Version {
         let links = json!([{ "rel": "self", "href": format!("{origin}{}/", self.path) }]);
         let mut view = json!({ "id": self.id, "status": self.status, "updated": UPDATED, "links": links });
         if let Some(microversion) = self.microversion {
-            (view["version"], view["min_version"]) = (microversion.into(), microversion.into());
+            view["version"] = microversion.into();
+            view["min_version"] = microversion.into();
         }
         if let Some(media_type) = self.media_type {
             view["media-types"] = json!([{ "base": "application/json", "type": media_type }]);

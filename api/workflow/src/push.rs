@@ -209,7 +209,8 @@ async fn release(
     let program = push.change.program.clone().unwrap_or_default();
     let mut owner = Owner::new(&push.name, existing, push.project.clone(), &program);
     owner.share = own_share;
-    (owner.network, owner.city.single_server) = (owner.network.or(push.network.clone()), push.single_server);
+    owner.network = owner.network.or(push.network.clone());
+    owner.city.single_server = push.single_server;
     check_routes(&owner, &change.add_routes, host).await?;
 
     // Request everything before awaiting anything, so that the servers prepare it concurrently.

@@ -159,7 +159,8 @@ fn add_outcome(mut error: CliError, operation: &Operation) -> CliError {
     }
 
     if let Some(late) = operation.error.as_ref().filter(|error| error.code == "timeout") {
-        (error.exit, error.remedy) = (Exit::Timeout, late.remedy.as_ref().map(String::from));
+        error.exit = Exit::Timeout;
+        error.remedy = late.remedy.as_ref().map(String::from);
     }
 
     match operation.created.is_empty() {

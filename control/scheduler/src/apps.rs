@@ -235,10 +235,12 @@ impl<'a> Plan<'_, 'a> {
             };
 
             let is_overdue = instance.run == InstanceRun::Starting && self.age_ms(instance.since) >= limit_ms;
-            let why = match () {
-                () if self.round.is_lost(node) => texts::server_lost(&node.profile.name),
-                () if is_overdue => texts::took_more_than_minutes(&(limit_ms / MINUTE_MS)),
-                () => return None,
+            let why = if self.round.is_lost(node) {
+                texts::server_lost(&node.profile.name)
+            } else if is_overdue {
+                texts::took_more_than_minutes(&(limit_ms / MINUTE_MS))
+            } else {
+                return None;
             };
             Some(AppStep::Abandon { epoch, why: why.into() })
         })
@@ -323,7 +325,11 @@ impl<'a> Plan<'_, 'a> {
 
     fn start_task(&self, board: &mut Board<'a>) -> Option<AppStep> {
         let (number, _) = self.app.status.tasks.iter().find(|(_, task)| task.phase == TaskPhase::Pending)?;
-        self.place(board, self.app.status.live.filter(|_| !self.is_switching())?, Job::Task(*number))
+        let live = self.app.status.live?;
+        if self.is_switching() {
+            return None;
+        }
+        self.place(board, live, Job::Task(*number))
     }
 
     fn scale(&self) -> Option<AppStep> {
@@ -343,18 +349,13 @@ impl<'a> Plan<'_, 'a> {
         };
 
         let is_complete = web.len() == usize::from(status.wanted);
-        match () {
-            () if status.wanted < scale.max
-                && is_complete
-                && 2 * lasting(Load::High, SCALE_UP_MS) >= web.len() =>
-            {
-                Some(AppStep::Scale(status.wanted + 1))
-            }
-            () if status.wanted > scale.min && lasting(Load::Low, SCALE_DOWN_MS) == web.len() => {
-                Some(AppStep::Scale(status.wanted - 1))
-            }
-            () => None,
+        if status.wanted < scale.max && is_complete && 2 * lasting(Load::High, SCALE_UP_MS) >= web.len() {
+            return Some(AppStep::Scale(status.wanted + 1));
         }
+        if status.wanted > scale.min && lasting(Load::Low, SCALE_DOWN_MS) == web.len() {
+            return Some(AppStep::Scale(status.wanted - 1));
+        }
+        None
     }
 
     fn cron(&self) -> Option<AppStep> {

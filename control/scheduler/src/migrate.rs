@@ -43,7 +43,7 @@ pub(crate) fn way<'a>(round: &Round<'a>, board: &mut Board<'a>, vm: &'a Vm, is_s
         round.is_suspected(id) || node.is_none_or(|node| state.why_not_live_on(vm, node).is_some())
     };
 
-    let failed = last.filter(|_| failures > 0).map(|migration| migration.to);
+    let failed = if failures > 0 { last.map(|migration| migration.to) } else { None };
     let untried = board.best(vm, |node| is_unfit(node) || Some(node) == failed);
     match untried.or_else(|| board.best(vm, is_unfit)) {
         None => Way::Restart,

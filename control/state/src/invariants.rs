@@ -181,8 +181,11 @@ fn references_lead_somewhere(state: &State) -> Verdict {
         {
             return Err(format!("{} is of project {project}, which does not exist", resource.key()));
         }
-        let mut used = resource.spec.uses().into_iter().filter(|_| !resource.is_trashed());
-        let missing = used.find(|used| !state.resources.contains_key(used));
+        if resource.is_trashed() {
+            continue;
+        }
+
+        let missing = resource.spec.uses().into_iter().find(|used| !state.resources.contains_key(used));
         ensure(missing.is_none(), || format!("{} uses {missing:?}, which is not there", resource.key()))?;
     }
 

@@ -55,24 +55,29 @@ impl State {
     pub fn why_not_live(&self, vm: &Vm) -> Option<Text> {
         let node = vm.node().and_then(|node| self.nodes.get(&node));
         let has_head = |volume| node.is_some_and(|node| self.grant(Unit::Head(volume), node.id).is_some());
-        Some(match () {
-            () if self.level < Level::THIRD => texts::not_all_servers_upgraded_yet(),
-            () if vm.spec.power != Power::Running || vm.status.phase != VmPhase::Running => {
-                texts::not_running()
-            }
-            () if !node.is_some_and(Node::is_up) => texts::server_down(),
-            () if self.root_of(vm.id).is_none() => texts::disk_file_server(),
-            () if self.compute.nesting.contains(&Subject::Vm(vm.id)) => texts::has_nested_virtualisation(),
-            () if self.compute.sizes.contains_key(&vm.id) => texts::resized_has_not_restarted_since(),
-            () if vm.status.observed_generation != vm.generation => texts::change_in_progress(),
-            () if vm.control.cpu.is_none() => {
-                "it has not been stopped and started since its server was upgraded".into()
-            }
-            () if !self.volumes_of(vm.id).all(|(volume, _)| has_head(volume.id)) => {
-                "a volume of it is not open".into()
-            }
-            () => return None,
-        })
+
+        let why = if self.level < Level::THIRD {
+            texts::not_all_servers_upgraded_yet()
+        } else if vm.spec.power != Power::Running || vm.status.phase != VmPhase::Running {
+            texts::not_running()
+        } else if !node.is_some_and(Node::is_up) {
+            texts::server_down()
+        } else if self.root_of(vm.id).is_none() {
+            texts::disk_file_server()
+        } else if self.compute.nesting.contains(&Subject::Vm(vm.id)) {
+            texts::has_nested_virtualisation()
+        } else if self.compute.sizes.contains_key(&vm.id) {
+            texts::resized_has_not_restarted_since()
+        } else if vm.status.observed_generation != vm.generation {
+            texts::change_in_progress()
+        } else if vm.control.cpu.is_none() {
+            "it has not been stopped and started since its server was upgraded".into()
+        } else if !self.volumes_of(vm.id).all(|(volume, _)| has_head(volume.id)) {
+            "a volume of it is not open".into()
+        } else {
+            return None;
+        };
+        Some(why)
     }
 
     /// Why this running guest cannot migrate live to the node, apart from the obstacles that apply to placing

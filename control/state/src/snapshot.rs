@@ -258,13 +258,16 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Keypair(keypair) => state.tenancy.keypairs.insert(keypair.id, keypair).is_none(),
         Row::Flavor(flavor) => state.compute.flavors.insert(flavor.id, flavor).is_none(),
         Row::Image(image) => state.compute.images.insert(image.id, image).is_none(),
-        Row::ImageReplica(id, node, it) => image_of_replica(state, id)?.replicas.insert(node, it).is_none(),
+        Row::ImageReplica(id, node, replica) => {
+            image_of_replica(state, id)?.replicas.insert(node, replica).is_none()
+        }
         Row::Vm(vm) => state.compute.vms.insert(vm.id, vm).is_none(),
         Row::Size(vm, size) => state.compute.sizes.insert(vm, size).is_none(),
         Row::FileDisk(vm) => state.compute.file_disks.insert(vm).is_none(),
         Row::Eviction(eviction) => insert_vm_eviction(state, eviction),
-        Row::UnitEviction(it) => {
-            it.vm().is_none() && state.evictions.insert((it.node, it.unit), it).is_none()
+        Row::UnitEviction(eviction) => {
+            eviction.vm().is_none()
+                && state.evictions.insert((eviction.node, eviction.unit), eviction).is_none()
         }
         Row::Volume(id, status) => state.storage.volumes.insert(id, status).is_none(),
         Row::Database(id, status) => state.storage.databases.insert(id, status).is_none(),
@@ -278,11 +281,15 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Backups(row) => state.backups.insert(*row),
         Row::Nesting(subject) => state.compute.nesting.insert(subject).is_none(),
         Row::Resource(resource) => state.resources.insert(resource.key(), Arc::from(resource)).is_none(),
-        Row::ResourceQuota(id, kind, it) => state.tenancy.resource_quotas.insert((id, kind), it).is_none(),
+        Row::ResourceQuota(id, kind, quota) => {
+            state.tenancy.resource_quotas.insert((id, kind), quota).is_none()
+        }
         Row::Residency(id, residency) => state.residency.projects.insert(id, residency).is_none(),
         Row::DataClass(subject, class) => state.residency.data_classes.insert(subject, class).is_none(),
-        Row::Annotations(subject, it) => state.tenancy.annotations.insert(subject, Arc::from(it)).is_none(),
-        Row::Directory(key, it) => state.tenancy.directory.insert(key, Arc::from(it)).is_none(),
+        Row::Annotations(subject, annotations) => {
+            state.tenancy.annotations.insert(subject, Arc::from(annotations)).is_none()
+        }
+        Row::Directory(key, entry) => state.tenancy.directory.insert(key, Arc::from(entry)).is_none(),
         Row::Labels(subject, labels) => state.tenancy.labels.insert(subject, Arc::new(labels)).is_none(),
         Row::Origin(image, origin) => state.compute.origins.insert(image, origin).is_none(),
         Row::UefiImage(image) => state.compute.uefi_images.insert(image).is_none(),
@@ -297,17 +304,19 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::LeftTreaty(city, at) => state.residency.left_treaties.insert(city, at).is_none(),
         Row::Controller(text) => state.residency.controller.replace(text).is_none(),
         Row::Approvers(project, users) => state.tenancy.approvers.insert(project, users).is_none(),
-        Row::Approval(number, it) => state.tenancy.approvals.insert(number, *it).is_none(),
+        Row::Approval(number, approval) => state.tenancy.approvals.insert(number, *approval).is_none(),
         Row::FailedLogins(subject, failed) => state.tenancy.failed_logins.insert(subject, failed).is_none(),
         Row::RetiredId(subject, index) => state.tenancy.retired_ids.insert(subject, index).is_none(),
-        Row::Erasure(project, it) => state.residency.erasures.insert(project, *it).is_none(),
-        Row::Vault(partner, it) => state.residency.vaults.insert(partner, *it).is_none(),
-        Row::HostedVault(city, it) => state.residency.hosted_vaults.insert(city, it).is_none(),
+        Row::Erasure(project, erasure) => state.residency.erasures.insert(project, *erasure).is_none(),
+        Row::Vault(partner, vault) => state.residency.vaults.insert(partner, *vault).is_none(),
+        Row::HostedVault(city, vault) => state.residency.hosted_vaults.insert(city, vault).is_none(),
         Row::RecoveryKey(key) => Arc::make_mut(&mut state.keys).recovery_key.replace(key).is_none(),
         Row::Dealing(dealing) => Arc::make_mut(&mut state.keys).dealing.replace(*dealing).is_none(),
         Row::ProjectKey(id, key) => Arc::make_mut(&mut state.keys).projects.insert(id, key).is_none(),
-        Row::Rotation(it, at) => Arc::make_mut(&mut state.keys).rotations.insert(it, at).is_none(),
-        Row::PinnedKey(id, it) => Arc::make_mut(&mut state.keys).pinned.insert(id, it).is_none(),
+        Row::Rotation(rotation, at) => {
+            Arc::make_mut(&mut state.keys).rotations.insert(rotation, at).is_none()
+        }
+        Row::PinnedKey(id, key) => Arc::make_mut(&mut state.keys).pinned.insert(id, key).is_none(),
         Row::LeftFolder(id) => Arc::make_mut(&mut state.keys).left_folders.insert(id),
         Row::Request(request, answer) => state.requests.remember(request, answer),
         Row::Event(event) => append(&mut state.events, event),

@@ -348,8 +348,8 @@ impl Links {
         ));
 
         if self.destinations != seen.destinations {
-            (steps.destinations, steps.old_destinations) =
-                (self.destinations.clone(), seen.destinations.clone());
+            steps.destinations = self.destinations.clone();
+            steps.old_destinations = seen.destinations.clone();
         }
 
         steps

@@ -104,8 +104,8 @@ impl WireGuard {
         }
 
         let found = probe().and_then(|()| self.load_or_create_key());
-        (self.key, self.lacked) =
-            (found.clone().ok(), found.clone().err().map(|error| (Instant::now(), error)));
+        self.key = found.clone().ok();
+        self.lacked = found.clone().err().map(|error| (Instant::now(), error));
         found
     }
 

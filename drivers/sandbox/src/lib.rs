@@ -256,7 +256,8 @@ impl Sandboxes {
         let config = fs::read(self.dir(name).join("config.json"))?;
         let mut config: serde_json::Value = serde_json::from_slice(&config)?;
         let mut process = config["process"].take();
-        (process["args"], process["cwd"]) = (program.into(), "/data".into());
+        process["args"] = program.into();
+        process["cwd"] = "/data".into();
 
         if let Some(known) = process["env"].as_array_mut() {
             known.extend(environment.iter().map(|(key, value)| format!("{key}={value}").into()));

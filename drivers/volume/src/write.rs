@@ -75,7 +75,8 @@ impl VolumeWriter {
                 self.start(Kind::Write, offset, Bytes::copy_from_slice(&rest[..length]));
             }
             let done = length.max(SKIP_BYTES).min(rest.len());
-            (offset, rest) = (offset + done as u64, &rest[done..]);
+            offset += done as u64;
+            rest = &rest[done..];
         }
 
         Ok(())

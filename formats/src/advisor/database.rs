@@ -95,8 +95,9 @@ static VARIABLE: LazyLock<Regex> = LazyLock::new(|| {
         r#"(?:(?:env|ENV|environ|_SERVER)\w*(?:\.get)?\s*[(\[.]\s*['"]?|\$\{)((?:[A-Z]+_)*(?:DATABASE_(?:UR[LI]|HOST|NAME)|DB_(?:UR[LI]|DSN|HOST|NAME)|DATASOURCE_URL))\b"#,
     )
 });
-static USAGE: LazyLock<Regex> =
-    LazyLock::new(|| pattern(&format!(r"\b(?:{})", PRODUCTS.map(|it| format!("({})", it.usage)).join("|"))));
+static USAGE: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(&format!(r"\b(?:{})", PRODUCTS.map(|product| format!("({})", product.usage)).join("|")))
+});
 
 #[derive(Default)]
 pub(super) struct Engines {
@@ -213,8 +214,8 @@ impl Engines {
         // If a variable holds the database URL, SQLite is only the fallback for when it is unset.
         let has_url = self.variable.as_ref().is_some_and(|(name, _)| name.contains("_UR"));
         let chosen = self.choose(dump, stated, findings);
-        let Some((product, place)) = chosen.filter(|it| it.0.name != SQLITE || self.has_mapper || !has_url)
-        else {
+        let chosen = chosen.filter(|(product, _)| product.name != SQLITE || self.has_mapper || !has_url);
+        let Some((product, place)) = chosen else {
             return self.unknown_engine(settings, findings);
         };
 
@@ -236,7 +237,7 @@ impl Engines {
         }
 
         let is_postgres = engine == Some(Engine::Postgres);
-        let extensions = findings.extensions.iter().filter(|_| is_postgres).cloned().collect();
+        let extensions = if is_postgres { findings.extensions.clone() } else { Default::default() };
         Some(DatabaseNeed {
             engine,
             product: if is_postgres { "PostgreSQL" } else { product.name },
@@ -309,17 +310,18 @@ impl Engines {
         if let Some(engine) = stated {
             return Some((
                 &PRODUCTS[position(engine)],
-                self.evidence.get(&position(engine)).map(|it| it.1.clone()),
+                self.evidence.get(&position(engine)).map(|(_, place)| place.clone()),
             ));
         }
 
-        let weights = Engine::ALL.map(|engine| self.evidence.get(&position(engine)).map_or(0, |it| it.0));
+        let weights =
+            Engine::ALL.map(|engine| self.evidence.get(&position(engine)).map_or(0, |(weight, _)| *weight));
         let least = weights[0].min(weights[1]);
         let most = weights[0].max(weights[1]);
         if least * CLEAR_LEAD > most {
             findings.note_unknown(texts::which_engine_you_use_code().period());
             let usual = position(if self.is_php { Engine::Mysql } else { Engine::Postgres });
-            return Some((&PRODUCTS[usual], self.evidence.get(&usual).map(|it| it.1.clone())));
+            return Some((&PRODUCTS[usual], self.evidence.get(&usual).map(|(_, place)| place.clone())));
         }
 
         if self.evidence.is_empty()

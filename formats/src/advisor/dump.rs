@@ -338,7 +338,10 @@ impl Scanner<'_> {
             let value = row.trim_ascii_end().split(|byte| *byte == b'\t').nth(at).unwrap_or_default();
             let place = SourceLine { file: self.dump.name.clone(), line };
             self.check_password(&rows.table, &String::from_utf8_lossy(value), || place);
-            position = position.filter(|_| self.accounts.get(&rows.table).is_some_and(|it| it.1 < ROWS_MAX));
+            let checks_more = self.accounts.get(&rows.table).is_some_and(|(_, checked)| *checked < ROWS_MAX);
+            if !checks_more {
+                position = None;
+            }
         }
     }
 

@@ -109,14 +109,15 @@ fn by_content(index: &Index<'_>, program: &Program, file: &str) -> Option<Privat
         Runtime::Static | Runtime::Python | Runtime::Node | Runtime::Ruby | Runtime::Oci => false,
     };
 
-    match () {
-        () if is_run || is_in_library(file) || is_public_format(file) => None,
-        () if is_script(file) => Some(Private::Script),
-        () => {
-            let kind = private::inspect(file, &mut *index.reader(file)?).ok()?;
-            kind.filter(|kind| *kind != Private::Password || !runs_page(index, program, file))
-        }
+    if is_run || is_in_library(file) || is_public_format(file) {
+        return None;
     }
+    if is_script(file) {
+        return Some(Private::Script);
+    }
+
+    let kind = private::inspect(file, &mut *index.reader(file)?).ok()?;
+    kind.filter(|kind| *kind != Private::Password || !runs_page(index, program, file))
 }
 
 /// Whether an `.htaccess` has PHP run a page.

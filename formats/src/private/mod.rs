@@ -115,17 +115,21 @@ pub fn by_content(name: &str, head: &[u8]) -> Option<Private> {
     let first_word = start.trim_start();
     let is_text = !start.contains('\0');
     let is_document = is_listed(DOCUMENTS, &path::extension(name));
-    match () {
-        () if starts_php(first_word) || start.starts_with("#!/") => Some(Private::Script),
-        () if !is_document && start.lines().any(|line| line.trim_start().starts_with("<?php")) => {
-            Some(Private::Script)
-        }
-        () if is_session(name) || LOGIN_FILE.is_match(&start) => Some(Private::Password),
-        () if has_rows(&start) => Some(Private::Dump),
-        () if is_text && password::is_in_settings(name, head) => Some(Private::Password),
-        () if is_text && !is_document && password::has_php_login(head) => Some(Private::Password),
-        () => by_marks(&start),
+    let has_php_line = || start.lines().any(|line| line.trim_start().starts_with("<?php"));
+
+    if starts_php(first_word) || start.starts_with("#!/") || !is_document && has_php_line() {
+        return Some(Private::Script);
     }
+    if is_session(name) || LOGIN_FILE.is_match(&start) {
+        return Some(Private::Password);
+    }
+    if has_rows(&start) {
+        return Some(Private::Dump);
+    }
+    if is_text && (password::is_in_settings(name, head) || !is_document && password::has_php_login(head)) {
+        return Some(Private::Password);
+    }
+    by_marks(&start)
 }
 
 /// The text in which marks are searched for.
@@ -151,14 +155,16 @@ fn starts_php(text: &str) -> bool {
 /// Recognises databases, keys, and the output of dump programs.
 fn by_marks(head: &str) -> Option<Private> {
     let has_line = |is_it: fn(&str) -> bool| head.lines().any(is_it);
-    match () {
-        () if head.starts_with("SQLite format 3\0") => Some(Private::Database),
-        () if head.starts_with("PGDMP") => Some(Private::Dump),
-        () if has_line(|line| DUMP_MARKS.iter().any(|mark| line.starts_with(mark))) => Some(Private::Dump),
-        () if has_line(|line| line.starts_with("-----BEGIN ") && line.contains("PRIVATE KEY")) => {
-            Some(Private::Key)
-        }
-        () => None,
+    if head.starts_with("SQLite format 3\0") {
+        Some(Private::Database)
+    } else if head.starts_with("PGDMP")
+        || has_line(|line| DUMP_MARKS.iter().any(|mark| line.starts_with(mark)))
+    {
+        Some(Private::Dump)
+    } else if has_line(|line| line.starts_with("-----BEGIN ") && line.contains("PRIVATE KEY")) {
+        Some(Private::Key)
+    } else {
+        None
     }
 }
 

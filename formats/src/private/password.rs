@@ -162,11 +162,14 @@ impl Place {
         let words: Vec<&str> = path::file_name(&name).split(['.', '-', '_']).collect();
         let is_named_by_language = words[0].len() == 2 && words[0] != "bd" && name.ends_with(".json");
 
-        match () {
-            () if name.split(['/', '_', '.']).any(|part| is_listed(TRANSLATIONS, part)) => Self::Translations,
-            () if words.iter().any(|word| is_listed(ONLY_SETTINGS_NAMES, word)) => Self::Settings,
-            () if is_named_by_language => Self::Translations,
-            () => Self::Other,
+        if name.split(['/', '_', '.']).any(|part| is_listed(TRANSLATIONS, part)) {
+            Self::Translations
+        } else if words.iter().any(|word| is_listed(ONLY_SETTINGS_NAMES, word)) {
+            Self::Settings
+        } else if is_named_by_language {
+            Self::Translations
+        } else {
+            Self::Other
         }
     }
 }
@@ -206,13 +209,18 @@ impl Value {
         let is_term = !is_of_database && TERM.is_match(&pair);
         let is_fixed = is_listed(NOT_PASSWORDS, &word) || WORD.is_match(&word) || word == key;
 
-        match () {
-            () if (is_fixed || is_prose || is_term) && LABEL.is_match(&word) => Some(Self::Label),
-            () if is_fixed => None,
-            () if is_prose => Some(Self::Prose),
-            () if is_term => Some(Self::Term),
-            () if has_digit => Some(Self::WithDigit),
-            () => Some(Self::Likely),
+        if (is_fixed || is_prose || is_term) && LABEL.is_match(&word) {
+            Some(Self::Label)
+        } else if is_fixed {
+            None
+        } else if is_prose {
+            Some(Self::Prose)
+        } else if is_term {
+            Some(Self::Term)
+        } else if has_digit {
+            Some(Self::WithDigit)
+        } else {
+            Some(Self::Likely)
         }
     }
 }
@@ -232,13 +240,16 @@ impl Neighbours {
         let is_technical = ["localhost", "root"].contains(&value)
             || value.contains(|letter: char| letter.is_ascii_digit() || "._".contains(letter));
 
-        match () {
-            () if is_listed(NOT_PASSWORDS, value) || LOGIN_LABEL.is_match(&value.to_lowercase()) => {
-                Self::Absent
-            }
-            () if is_technical => Self::Technical,
-            () if value.starts_with(char::is_lowercase) => Self::Name,
-            () => Self::Absent,
+        if is_listed(NOT_PASSWORDS, value) || LOGIN_LABEL.is_match(&value.to_lowercase()) {
+            return Self::Absent;
+        }
+
+        if is_technical {
+            Self::Technical
+        } else if value.starts_with(char::is_lowercase) {
+            Self::Name
+        } else {
+            Self::Absent
         }
     }
 }
@@ -293,7 +304,7 @@ impl Source<'_> {
     fn login_parts(&self) -> Vec<(usize, Neighbours)> {
         let parts = LOGIN_PART.captures_iter(self.text).filter_map(|found| {
             // In code, a bare word is a variable.
-            let bare = found.name("bare").filter(|_| self.is_plain);
+            let bare = if self.is_plain { found.name("bare") } else { None };
             let value = found.name("quoted").or(found.name("element")).or(found.name("number")).or(bare)?;
             Some((value.start(), Neighbours::of(value.as_str())))
         });

@@ -180,12 +180,14 @@ impl<'a> Review<'a> {
         let extension = path::extension(name);
         let is_sql_with_rows = || extension == "sql" && has_rows(&decode_lossy(&head));
 
-        let kind = match () {
-            () if is_listed(CODE_ARCHIVES, &extension) => None,
-            () if is_archive(&head) && is_public_format(name) => None,
-            () if is_archive(&head) => archive::inspect(name, &mut content),
-            () => by_marks(&beginning(&head)).or_else(|| is_sql_with_rows().then_some(Private::Dump)),
+        let kind = if is_listed(CODE_ARCHIVES, &extension) || is_archive(&head) && is_public_format(name) {
+            None
+        } else if is_archive(&head) {
+            archive::inspect(name, &mut content)
+        } else {
+            by_marks(&beginning(&head)).or_else(|| is_sql_with_rows().then_some(Private::Dump))
         };
+
         Ok(match kind {
             Some(kind) => Verdict::Omit(kind.description()),
             None if !name.ends_with(".min.js") && password::is_in_file(name, &head) => Verdict::HasPassword,

@@ -22,13 +22,18 @@ pub(super) fn read(
     document_root: &str,
 ) -> Vec<(Option<usize>, Scope)> {
     let directory = path::parent(file);
-    let url = match () {
-        () if path::is_within(document_root, directory) => "",
-        () if !path::is_within(directory, document_root) => return Vec::new(),
+    let url = if path::is_within(document_root, directory) {
+        ""
+    } else if path::is_within(directory, document_root) {
         // Products guard a directory with a file for each server, and Apache obeys its own.
-        () if HTACCESS_RESTRICTS.is_match(&read(&path::join(directory, ".htaccess"))) => return Vec::new(),
-        () => directory[document_root.len()..].trim_start_matches('/'),
+        if HTACCESS_RESTRICTS.is_match(&read(&path::join(directory, ".htaccess"))) {
+            return Vec::new();
+        }
+        directory[document_root.len()..].trim_start_matches('/')
+    } else {
+        return Vec::new();
     };
+
     let text = read(file);
     if !RESTRICTS.is_match(&text) {
         return Vec::new();

@@ -174,18 +174,20 @@ pub(crate) fn find(
         let own = path::file_name(&lower);
         let is_sample = is_foreign(file) || SAMPLE_WORDS.iter().any(|word| own.contains(word));
         let is_conf = own.contains(".conf");
-        let rules = match () {
-            () if own == "web.config" => iis::read(file, read, document_root),
-            () if is_sample => continue,
-            () if lower.contains("nginx") && is_conf || path::extension(own) == "nginx" => {
-                of_nginx.push(file.as_str());
-                continue;
-            }
-            () if APACHE_FILES.contains(&own) || lower.starts_with(".bp-config/httpd/") && is_conf => {
-                apache::read(&read(file))
-            }
-            () if file == "static.json" && has_basic_auth(&read(file)) => vec![(None, Scope::Site)],
-            () => continue,
+
+        let rules = if own == "web.config" {
+            iis::read(file, read, document_root)
+        } else if is_sample {
+            continue;
+        } else if lower.contains("nginx") && is_conf || path::extension(own) == "nginx" {
+            of_nginx.push(file.as_str());
+            continue;
+        } else if APACHE_FILES.contains(&own) || lower.starts_with(".bp-config/httpd/") && is_conf {
+            apache::read(&read(file))
+        } else if file == "static.json" && has_basic_auth(&read(file)) {
+            vec![(None, Scope::Site)]
+        } else {
+            continue;
         };
         found.extend(rules.into_iter().map(|(line, scope)| Restriction { file: file.clone(), line, scope }));
     }

@@ -372,16 +372,17 @@ fn scope(siblings: &[(Location, &Directive)], place: usize, paths: ClosedPath, a
     // rarely meant, and is not repeated here. But clients of a running application may rely on it.
     let mut bypasses = Vec::new();
     for (other_place, (other, its)) in siblings.iter().enumerate() {
+        if location_restriction(&its.block).is_some_and(|(_, admits)| admits == Admits::Nobody) {
+            continue;
+        }
+
         let is_regex = other.kind == Kind::Regex;
         let is_earlier_regex = is_regex && location.kind == Kind::Regex && other_place < place;
         let is_bypass = is_regex && location.kind == Kind::Prefix;
-        match () {
-            () if location_restriction(&its.block).is_some_and(|(_, admits)| admits == Admits::Nobody) => {}
-            () if other.overrides(location) || is_earlier_regex || is_bypass && opens(&its.block) => {
-                exceptions.extend(other.exception());
-            }
-            () if is_bypass => bypasses.extend(other.exception()),
-            () => {}
+        if other.overrides(location) || is_earlier_regex || is_bypass && opens(&its.block) {
+            exceptions.extend(other.exception());
+        } else if is_bypass {
+            bypasses.extend(other.exception());
         }
     }
 

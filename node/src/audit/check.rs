@@ -171,12 +171,14 @@ impl Walk<'_> {
         if linked.is_some_and(|linked| linked != *head) || (self.covers_notes && !covers_notes) {
             self.fault(Some(*index), "it does not follow from the entries before it");
         }
-        (self.last, self.head) = (*index, Some(*head));
+        self.last = *index;
+        self.head = Some(*head);
         self.covers_notes |= covers_notes;
         self.check.entries += 1;
 
         if self.check.from == 0 {
-            (self.check.from, self.oldest) = (*index, record.time());
+            self.check.from = *index;
+            self.oldest = record.time();
         }
         if *index <= self.state.index {
             self.reached = (*index, self.head);

@@ -63,7 +63,8 @@ impl Page {
             if *index <= last || chain.head_after(*index, proposal, note) != *after {
                 return false;
             }
-            (last, head) = (*index, *after);
+            last = *index;
+            head = *after;
         }
 
         !self.records.is_empty() && last < gap.before && head == gap.head

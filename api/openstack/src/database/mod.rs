@@ -236,8 +236,8 @@ async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
             let Resize { flavor, volume } = input::typed(&action, body)?;
             wanted.storage_mib = volume.map(Size::mib).transpose()?.flatten();
             if let Some(flavor) = flavor.map(|flavor| catalog::referenced_flavor(&os, &flavor)).transpose()? {
-                (wanted.vcpus, wanted.memory_mib) =
-                    (Some(flavor.resources.vcpus), Some(flavor.resources.memory_mib));
+                wanted.vcpus = Some(flavor.resources.vcpus);
+                wanted.memory_mib = Some(flavor.resources.memory_mib);
                 annotations = annotations.attribute(FLAVOR, Some(flavor.id.to_string()));
             }
         }

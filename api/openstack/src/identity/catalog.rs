@@ -95,7 +95,8 @@ pub(super) fn own_endpoints(origin: &str) -> Vec<Value> {
     let mut views = Vec::new();
     for (at, (_, _, path)) in SERVICES.iter().enumerate() {
         for mut view in endpoints_of(at, &format!("{origin}{path}")) {
-            (view["service_id"], view["enabled"]) = (service_id(at).into(), true.into());
+            view["service_id"] = service_id(at).into();
+            view["enabled"] = true.into();
             views.push(view);
         }
     }

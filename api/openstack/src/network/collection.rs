@@ -200,7 +200,8 @@ impl Common {
         let scope = NameScope::Resources(kind, Some(project));
         let request = |_: &Os, name: String| {
             let mut body = body.clone();
-            (body["name"], body["project"]) = (name.into(), project.to_string().into());
+            body["name"] = name.into();
+            body["project"] = project.to_string().into();
             Ok(V1::post(collection_path(kind), &body).annotations(self.annotations()))
         };
         Ok(os.create(scope, self.name.as_deref().unwrap_or_default(), request).await?.to_string())

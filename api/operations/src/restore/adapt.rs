@@ -187,7 +187,8 @@ impl Adapter<'_> {
     }
 
     fn copy_vm(&self, name: &Name, spec: &mut VmSpec) {
-        (spec.name, spec.mac) = (name.clone(), self.other_mac(spec.mac));
+        spec.name = name.clone();
+        spec.mac = self.other_mac(spec.mac);
         spec.power = if self.is_proof() { Power::Running } else { Power::Stopped };
 
         if !self.request.is_of_project() {
@@ -404,7 +405,8 @@ impl Adapter<'_> {
         match &mut record.spec {
             SavedSpec::Project(_) | SavedSpec::Keypair(_) | SavedSpec::Image(_) => {}
             SavedSpec::Vm { spec, control } => {
-                (spec.project, spec.image) = (self.project(), self.image(spec.image));
+                spec.project = self.project();
+                spec.image = self.image(spec.image);
                 if let CdDrive::Loaded(image) = &mut spec.hardware.cd_drive {
                     *image = self.image(*image);
                 }
@@ -438,8 +440,8 @@ impl Adapter<'_> {
             }
             Spec::SecurityGroup(group) => self.replace_peers(group),
             Spec::Port(port) => {
-                (port.network, port.groups) =
-                    (network(port.network), self.ids(Kind::SecurityGroup, &port.groups))
+                port.network = network(port.network);
+                port.groups = self.ids(Kind::SecurityGroup, &port.groups);
             }
             Spec::FloatingIp(floating) => {
                 floating.port = floating.port.map(port);
@@ -473,7 +475,8 @@ impl Adapter<'_> {
             Spec::LoadBalancer(balancer) => {
                 balancer.members = balancer.members.iter().map(|id| self.vm(*id)).collect();
                 if let Front::Private(front) = &mut balancer.front {
-                    (front.network, front.vip_port) = (network(front.network), front.vip_port.map(port));
+                    front.network = network(front.network);
+                    front.vip_port = front.vip_port.map(port);
                 }
             }
             Spec::IscsiExport(export) => {

@@ -114,8 +114,9 @@ impl Loaded {
                 .find_map(|(_, repository)| repository.status.deleted_project.as_deref());
             if let Some(SavedRecord { spec: SavedSpec::Project(saved), .. }) = &mut project {
                 if let Some(last) = last {
-                    (saved.roles, saved.approvers, saved.rules) =
-                        (last.roles.clone(), None, last.rules.clone());
+                    saved.roles = last.roles.clone();
+                    saved.approvers = None;
+                    saved.rules = last.rules.clone();
                 }
                 if let Some(approvers) = state.tenancy.approvers.get(&Some(request.project)) {
                     saved.approvers = Some(approvers.clone());

@@ -227,7 +227,8 @@ pub(super) fn set_mail_options(
     if let Some(before) = before {
         let is_same =
             LoginUrl::read(&before.url).without_secrets() == LoginUrl::read(&relay.url).without_secrets();
-        (relay.rewrites_from, relay.authority) = (before.rewrites_from, before.authority);
+        relay.rewrites_from = before.rewrites_from;
+        relay.authority = before.authority;
         relay.oauth = if is_same { before.oauth } else { None };
     }
 

@@ -43,13 +43,18 @@ pub(crate) fn of_project(state: &State, project: ProjectId) -> Vec<StoredFile> {
 }
 
 fn kind(state: &State, image: &Image) -> StoredFileKind {
-    match () {
-        () if !image.is_archive && image.is_deleted => StoredFileKind::DeletedImage,
-        () if image.is_in_replicas() || image.snapshot.is_some() => StoredFileKind::Snapshot,
-        () if !image.is_archive => StoredFileKind::Image,
-        () if [NAME, STAGED_NAME].contains(&image.name.as_str()) => StoredFileKind::Transfer,
-        () if is_built(state, image.id) => StoredFileKind::Build,
-        () => StoredFileKind::Package,
+    if !image.is_archive && image.is_deleted {
+        StoredFileKind::DeletedImage
+    } else if image.is_in_replicas() || image.snapshot.is_some() {
+        StoredFileKind::Snapshot
+    } else if !image.is_archive {
+        StoredFileKind::Image
+    } else if [NAME, STAGED_NAME].contains(&image.name.as_str()) {
+        StoredFileKind::Transfer
+    } else if is_built(state, image.id) {
+        StoredFileKind::Build
+    } else {
+        StoredFileKind::Package
     }
 }
 

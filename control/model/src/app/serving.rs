@@ -111,7 +111,12 @@ impl Private {
         });
         let is_backup = name.ends_with(['~', '#']) || is_copy_of_code(name);
         let is_hidden = path.split('/').any(|part| part.starts_with('.') && part != WELL_KNOWN);
-        listed.map(|it| it.0).or(is_backup.then_some(Self::Backup)).or(is_hidden.then_some(Self::Hidden))
+        match listed {
+            Some((kind, _, _)) => Some(*kind),
+            None if is_backup => Some(Self::Backup),
+            None if is_hidden => Some(Self::Hidden),
+            None => None,
+        }
     }
 
     pub fn description(self) -> Text {
@@ -139,8 +144,8 @@ pub fn name_pattern() -> String {
         lists.into_iter().flat_map(words).collect::<Vec<_>>().join("|").replace('.', r"\.")
     }
 
-    let extensions = any(LIST.map(|it| it.1));
-    let names = any(LIST.map(|it| it.2));
+    let extensions = any(LIST.map(|(_, extensions, _)| extensions));
+    let names = any(LIST.map(|(_, _, names)| names));
     let endings = any([ENDINGS]);
     let copies = any([COPIES_OF_CODE]);
     let public = any([WELL_KNOWN]);

@@ -31,7 +31,9 @@ const STANDARD_ENUMS: [&str; 3] = ["Result", "IpAddr", "SocketAddr"];
 /// Levels, keyed by the type's name and the member's index. The index is the member's position unless its
 /// shape ends with a tag.
 static MEMBER_LEVELS: LazyLock<BTreeMap<(&str, u32), u32>> = LazyLock::new(|| {
-    let (mut levels, mut type_name, mut position) = (BTreeMap::new(), "", 0);
+    let mut levels = BTreeMap::new();
+    let mut type_name = "";
+    let mut position = 0;
     for line in FORMATS.lines() {
         let mut words = line.split_whitespace();
         let (Some(first), Some(name)) = (words.next(), words.next()) else { continue };
@@ -40,7 +42,8 @@ static MEMBER_LEVELS: LazyLock<BTreeMap<(&str, u32), u32>> = LazyLock::new(|| {
             levels.insert((type_name, tag.unwrap_or(position)), level);
             position += 1;
         } else {
-            (type_name, position) = (name, 0);
+            type_name = name;
+            position = 0;
         }
     }
     levels

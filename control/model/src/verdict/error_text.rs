@@ -36,9 +36,11 @@ pub fn error_text(body: &str) -> Option<&'static str> {
         return Some(error);
     }
 
+    if body.len() > SHORT_BYTES_MAX {
+        return None;
+    }
     let start = text.strip_prefix("error: ").unwrap_or(&text);
-    let opening = OPENINGS.into_iter().find(|opening| start.starts_with(&opening.to_ascii_lowercase()));
-    opening.filter(|_| body.len() <= SHORT_BYTES_MAX)
+    OPENINGS.into_iter().find(|opening| start.starts_with(&opening.to_ascii_lowercase()))
 }
 
 fn without_tags(html: &str) -> String {

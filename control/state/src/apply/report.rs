@@ -263,7 +263,7 @@ fn image_gone(change: &mut Change<'_>, node: NodeId, image: ImageId) {
         return;
     }
 
-    let project = known.filter(|_| status.is_some()).map(Image::owner);
+    let project = if status.is_some() { known.map(Image::owner) } else { None };
     change.state.end_holding(Holding::Image(image), node);
 
     let Some(project) = project else { return };

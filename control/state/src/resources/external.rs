@@ -141,16 +141,20 @@ pub(super) fn free_address(
     let granted = bridged::pools(state);
     let why_not = |at: Ipv4Addr| {
         let any = IpAddr::V4(at);
-        match () {
-            () if !range.contains(any) || is_edge(any) => Some("is not an address of a host there"),
-            () if network.gateway == Some(at) => Some("is the gateway"),
-            () if network.excluded.iter().any(|range| range.contains(any)) => Some("is excluded"),
-            () if state.derived.resources.floating.contains_key(&(external, at)) => Some("is given already"),
-            () if of_server(any) => Some("is a server's own"),
-            () if granted.iter().any(|(_, pool)| pool.contains(any)) => {
-                Some("is granted to a bridged network")
-            }
-            () => None,
+        if !range.contains(any) || is_edge(any) {
+            Some("is not an address of a host there")
+        } else if network.gateway == Some(at) {
+            Some("is the gateway")
+        } else if network.excluded.iter().any(|range| range.contains(any)) {
+            Some("is excluded")
+        } else if state.derived.resources.floating.contains_key(&(external, at)) {
+            Some("is given already")
+        } else if of_server(any) {
+            Some("is a server's own")
+        } else if granted.iter().any(|(_, pool)| pool.contains(any)) {
+            Some("is granted to a bridged network")
+        } else {
+            None
         }
     };
 

@@ -152,14 +152,16 @@ fn check_options(subnet: &Subnet) -> Result<(), Rejection> {
     let gateway = if options.has_no_gateway { None } else { subnet.gateway };
     for (at, pool) in options.pools.iter().enumerate() {
         let overlaps = |other: &AddressPool| other.first <= pool.last && pool.first <= other.last;
-        let why = match () {
-            () if pool.first > pool.last => "ends before it begins".to_owned(),
-            () if !hosts.contains(pool.first) || !hosts.contains(pool.last) => {
-                format!("is not within {hosts}")
-            }
-            () if gateway.is_some_and(|gateway| pool.contains(gateway)) => "contains the gateway".into(),
-            () if options.pools[..at].iter().any(overlaps) => "overlaps another pool".into(),
-            () => continue,
+        let why = if pool.first > pool.last {
+            "ends before it begins".to_owned()
+        } else if !hosts.contains(pool.first) || !hosts.contains(pool.last) {
+            format!("is not within {hosts}")
+        } else if gateway.is_some_and(|gateway| pool.contains(gateway)) {
+            "contains the gateway".into()
+        } else if options.pools[..at].iter().any(overlaps) {
+            "overlaps another pool".into()
+        } else {
+            continue;
         };
         return Err(invalid("pools", format!("{pool} {why}")));
     }

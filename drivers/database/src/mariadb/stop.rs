@@ -16,7 +16,8 @@ const FLUSH_POLL: Duration = Duration::from_secs(2);
 
 impl MariaDb {
     pub(super) async fn stop_engine(&self) -> io::Result<()> {
-        (*self.copies(), *self.advisor()) = (None, None);
+        *self.copies() = None;
+        *self.advisor() = None;
         if !self.site.is_running() {
             return Ok(());
         }

@@ -85,7 +85,8 @@ impl Firewall {
         let Some(receiver) = &self.receiver else { return };
         for peer in expected {
             let Silence { small, full_size } = self.silences.entry(*peer).or_default();
-            (*small, *full_size) = (small.saturating_add(1), full_size.saturating_add(1));
+            *small = small.saturating_add(1);
+            *full_size = full_size.saturating_add(1);
         }
 
         while let Ok((length, from)) = receiver.recv_from(&mut [0; 64]) {

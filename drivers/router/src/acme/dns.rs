@@ -110,11 +110,14 @@ impl<'a> Record<'a> {
 
         // Mask the secret, because nsupdate quotes a key that it cannot use.
         let message = String::from_utf8_lossy(&output.stderr).replace(&key.secret, "***");
-        let advice = match () {
-            () if message.contains("BADTIME") || message.contains("clocks") => "compare the servers' clocks",
-            () if message.contains("NOTAUTH") => "check --acme-dns-key",
-            () if message.contains("REFUSED") => "allow the key to update TXT records of that name",
-            () => "check --acme-dns-server, which every server must reach by TCP",
+        let advice = if message.contains("BADTIME") || message.contains("clocks") {
+            "compare the servers' clocks"
+        } else if message.contains("NOTAUTH") {
+            "check --acme-dns-key"
+        } else if message.contains("REFUSED") {
+            "allow the key to update TXT records of that name"
+        } else {
+            "check --acme-dns-server, which every server must reach by TCP"
         };
 
         let cause = message.lines().last().unwrap_or_default().trim_start_matches("; ");

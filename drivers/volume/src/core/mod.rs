@@ -274,7 +274,8 @@ impl Core {
         }
 
         if self.revision == 0 {
-            (self.marking.last.epoch, self.marking.opened_as) = (order.epoch, Some(order.opened_as));
+            self.marking.last.epoch = order.epoch;
+            self.marking.opened_as = Some(order.opened_as);
             self.marking.continue_from(order.required);
         }
         self.revision = order.revision;

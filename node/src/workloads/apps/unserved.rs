@@ -25,7 +25,8 @@ pub(super) struct Unserved(BTreeMap<ResourceId, (Duration, Instant)>);
 impl Unserved {
     pub(super) fn record_failure(&mut self, volume: ResourceId) {
         let (total, at) = self.0.entry(volume).or_insert((Duration::ZERO, Instant::now()));
-        (*total, *at) = (*total + at.elapsed().min(ATTEMPT_MAX), Instant::now());
+        *total += at.elapsed().min(ATTEMPT_MAX);
+        *at = Instant::now();
     }
 
     pub(super) fn record_success(&mut self, volume: ResourceId) {

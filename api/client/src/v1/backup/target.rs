@@ -161,7 +161,8 @@ impl BackupTargetAddress {
                 before
                 && *known == *endpoint
             {
-                (*region, *authority) = (its_region.clone(), its_ca.clone());
+                *region = its_region.clone();
+                *authority = its_ca.clone();
             }
 
             *region = self.region.clone().unwrap_or_else(|| region.clone());

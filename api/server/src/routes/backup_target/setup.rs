@@ -254,7 +254,8 @@ async fn test(
         return Ok(Some((node, found)));
     }
 
-    (test.step, test.location) = (TargetTestStep::Prepare, found.location);
+    test.step = TargetTestStep::Prepare;
+    test.location = found.location;
     let prepared = poll(call, node, test.clone()).await.transpose();
     Ok(prepared
         .map_err(|why| unusable(call, &test.location, vec![(node, why)]))?

@@ -66,14 +66,14 @@ pub(super) async fn inspected(
     let found = call.cluster().call(call.cluster().node(), request, QUICK).await?;
 
     let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-    let checked = found.map_err(Text::from).and_then(|(issued, hosts)| match () {
-        () if !hosts.iter().any(|covered| covered == host || Some(covered) == wildcard.as_ref()) => {
-            Err(texts::certificate_for_not_for(&hosts.join(", "), &host))
+    let checked = found.map_err(Text::from).and_then(|(issued, hosts)| {
+        if !hosts.iter().any(|covered| covered == host || Some(covered) == wildcard.as_ref()) {
+            return Err(texts::certificate_for_not_for(&hosts.join(", "), &host));
         }
-        () if issued.not_after <= call.cluster().now() => {
-            Err(texts::certificate_expired_at_time(&v1::Time::from(issued.not_after)))
+        if issued.not_after <= call.cluster().now() {
+            return Err(texts::certificate_expired_at_time(&v1::Time::from(issued.not_after)));
         }
-        () => Ok(issued),
+        Ok(issued)
     });
 
     let mut invalid = Invalid::default();

@@ -54,7 +54,8 @@ pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery
         let vm =
             found.and_then(|forward| Some((forward, call.state.spec_of::<spec::Port>(forward.port)?.vm?)));
         let Some((forward, vm)) = vm else { return call.ok(&not_forwarded(floating, &packet)) };
-        (to, payload) = (End::Floating(vm), Payload::forwarded_to(forward.protocol, forward.to_number));
+        to = End::Floating(vm);
+        payload = Payload::forwarded_to(forward.protocol, forward.to_number);
         packet = format!("{}:{}", forward.protocol.word(), forward.to_number);
     }
 
@@ -167,12 +168,13 @@ fn shown(state: &State, trace: &Trace, traced: &Traced<'_>) -> v1::NetworkTrace 
             no_egress_rule(state, *port, *address, traced)
         }
         Trace::Unfiltered { port, node } => {
-            (answer.is_allowed, answer.node) = (true, node.map(|node| node_reference(state, node)));
+            answer.is_allowed = true;
+            answer.node = node.map(|node| node_reference(state, node));
             format!("port {} of {to} has no port security", reference(state, Kind::Port, *port).name)
         }
         Trace::Bridged { port, blocker, node } => {
-            (answer.is_allowed, answer.node) =
-                (blocker.is_none(), node.map(|node| node_reference(state, node)));
+            answer.is_allowed = blocker.is_none();
+            answer.node = node.map(|node| node_reference(state, node));
             blocker.map_or_else(|| leaves_bridged(state, *port, from), |step| at_perimeter(step, traced))
         }
         Trace::Routed(route) => {

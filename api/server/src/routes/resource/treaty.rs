@@ -57,12 +57,16 @@ impl Served for Treaty {
     type Change = v1::TreatyChange;
 
     fn view(&self, state: &State, _: &Resource) -> Self::View {
+        let phase = if self.is_suspended {
+            v1::TreatyPhase::Suspended
+        } else if state.time >= self.until {
+            v1::TreatyPhase::Ended
+        } else {
+            v1::TreatyPhase::InForce
+        };
+
         v1::Treaty {
-            phase: match () {
-                () if self.is_suspended => v1::TreatyPhase::Suspended,
-                () if state.time >= self.until => v1::TreatyPhase::Ended,
-                () => v1::TreatyPhase::InForce,
-            },
+            phase,
             country: self.country.to_string(),
             controller: self.controller.clone(),
             key: self.key.to_string(),
@@ -176,17 +180,14 @@ fn is_not_outdated(call: &Call, city: &Name, treaty: &Treaty) -> Result<(), Prob
         .and_then(|(_, known)| offered(known));
 
     let left = call.state.residency.left_treaties.get(&treaty.city).and_then(|text| time(text));
-    let why = match () {
-        () if present.is_some_and(|present| at < present) => {
-            format!("is older than the present treaty with {city}")
-        }
-        () if left.is_some_and(|left| at <= left) => {
-            format!("is of a treaty with {city} that was left or replaced")
-        }
-        () if at > call.cluster().now().plus_ms(AHEAD_MS_MAX) => {
-            format!("is dated {}, in the future", v1::Time(at))
-        }
-        () => return Ok(()),
+    let why = if present.is_some_and(|present| at < present) {
+        format!("is older than the present treaty with {city}")
+    } else if left.is_some_and(|left| at <= left) {
+        format!("is of a treaty with {city} that was left or replaced")
+    } else if at > call.cluster().now().plus_ms(AHEAD_MS_MAX) {
+        format!("is dated {}, in the future", v1::Time(at))
+    } else {
+        return Ok(());
     };
 
     let remedy = format!("Sign a new one: scpctl federate invite {city} --controller TEXT --until DAY");

@@ -133,8 +133,10 @@ impl Changed {
                 name
             }
             Self::Resize { name, storage, memory, vcpus, members } => {
-                (change.memory_mib, change.vcpus) = (*memory, *vcpus);
-                (change.storage_mib, change.members) = (*storage, *members);
+                change.memory_mib = *memory;
+                change.vcpus = *vcpus;
+                change.storage_mib = *storage;
+                change.members = *members;
                 name
             }
             Self::Extension { name, extension, remove } => {

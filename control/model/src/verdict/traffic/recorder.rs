@@ -195,8 +195,11 @@ impl Recorder {
 
     /// Adds what the visitor has got to a request that has been recorded.
     pub fn deliver(&mut self, request: Request<'_>, delivery: Delivery<'_>, now_ms: u64) {
+        if !request.is_document() {
+            return;
+        }
         let key = request.page();
-        let Some(page) = self.pages.get_mut(&key).filter(|_| request.is_document()) else { return };
+        let Some(page) = self.pages.get_mut(&key) else { return };
 
         match self.readers.judge(request, delivery, &mut page.size, now_ms) {
             Some(Arrival::Whole) => {

@@ -144,7 +144,10 @@ fn may_place(state: &State, app: AppRecord<'_>, number: u64, job: Job, node: Nod
         && !(job.merges() && is_persistent(&number) && rivals.any(|rival| is_persistent(&rival.release)))
         && local_share_of(template, job).is_none_or(|share| state.server_of(share) == Some(node));
 
-    let node = state.nodes.get(&node).filter(|_| is_due).ok_or_else(|| stale("no such instance is due"))?;
+    let node = match state.nodes.get(&node) {
+        Some(node) if is_due => node,
+        Some(_) | None => return Err(stale("no such instance is due")),
+    };
     match feasibility::obstacle_of_job(state, app.resource.id, template, job, node, Room::of(state, node)) {
         Some(obstacle) => Err(unfit(texts::named_app(&app.resource.name), node, obstacle)),
         None => Ok(()),
@@ -177,7 +180,8 @@ fn run_cron(change: &mut Change<'_>, step: &StepApp, job: &Name, due: Timestamp)
     let active: Vec<_> = app.status.tasks.values().filter(|task| !task.has_ended()).collect();
     let is_busy =
         active.len() >= TASKS_ACTIVE_MAX || active.iter().any(|task| task.cron.as_ref() == Some(job));
-    let command = app.spec.cron.get(job).filter(|_| !is_busy).map(|job| job.command.clone());
+    let command = if is_busy { None } else { app.spec.cron.get(job).map(|job| job.command.clone()) };
+
     change.app_status(step.app).cron_handled.insert(job.clone(), due);
     if let Some(command) = command {
         change.add_task(step.app, None, Some(job.clone()), command, false, None);

@@ -90,10 +90,14 @@ fn check_target(database: &Database, to: &str) -> Verdict {
     let product = database.engine.product();
     let later = Software::Engine(database.engine).recipes().filter(|recipe| recipe.suite > current.suite);
     let later: Vec<&str> = later.map(|recipe| recipe.version).collect();
-    let why = match () {
-        () if later.contains(&to) => return Ok(()),
-        () if later.is_empty() => message::already_newest_version(product, current.version),
-        () => message::upgrade_target_invalid(product, current.version, later.join(", ")),
+    if later.contains(&to) {
+        return Ok(());
+    }
+
+    let why = if later.is_empty() {
+        message::already_newest_version(product, current.version)
+    } else {
+        message::upgrade_target_invalid(product, current.version, later.join(", "))
     };
     Err(why.invalid("to"))
 }

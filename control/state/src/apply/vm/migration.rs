@@ -225,9 +225,9 @@ impl Change<'_> {
         epoch: Epoch,
         is_same_guest: bool,
     ) {
-        let granted =
-            self.state.compute.vms.get(&id).filter(|_| self.state.grant(Unit::Vm(id), node) == Some(epoch));
-        if let Some(vm) = granted.cloned() {
+        let Some(vm) = self.state.compute.vms.get(&id) else { return };
+        if self.state.grant(Unit::Vm(id), node) == Some(epoch) {
+            let vm = vm.clone();
             self.migration_ended(&vm, is_same_guest);
         }
     }

@@ -95,7 +95,11 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<(Group<'_>, Arc<Syncer>
     }
 
     for (name, service) in &order.program.services {
-        images.extend(image_of(&bundle, service)?.and_then(|it| Some((name.clone(), it.1.reference?))));
+        if let Some((_, config)) = image_of(&bundle, service)?
+            && let Some(reference) = config.reference
+        {
+            images.insert(name.clone(), reference);
+        }
     }
 
     let mut roster = Roster::new(&order.program, Instant::now());
@@ -179,7 +183,9 @@ impl Group<'_> {
     fn spec_of(&self, name: &Name) -> Spec {
         let mut spec = self.instance.spec.clone();
         let order = &mut spec.order;
-        (order.service, order.label, order.merge) = (Some(name.clone()), log_source(name.as_str()), None);
+        order.service = Some(name.clone());
+        order.label = log_source(name.as_str());
+        order.merge = None;
         order.memory_mib =
             order.own_service().and_then(|service| service.memory_mib).unwrap_or(order.memory_mib);
         spec

@@ -135,9 +135,15 @@ impl Roster {
 
     /// A dependency that delays a service's first start.
     fn awaited<'a>(&self, member: &'a SupervisedService) -> Option<&'a Name> {
-        let mut all = member.service.depends_on.iter();
-        let unmet = all.find(|it| !self.members.get(it.0).is_some_and(|other| other.meets(*it.1)));
-        unmet.filter(|_| member.phase == Phase::Waiting).map(|it| it.0)
+        if member.phase != Phase::Waiting {
+            return None;
+        }
+
+        let mut dependencies = member.service.depends_on.iter();
+        let (unmet, _) = dependencies.find(|&(name, condition)| {
+            !self.members.get(name).is_some_and(|other| other.meets(*condition))
+        })?;
+        Some(unmet)
     }
 
     /// Marks the service as starting if it may start now, and returns whether it did.
@@ -246,8 +252,8 @@ impl Roster {
     }
 
     pub(super) fn state(&mut self, now: Instant) -> InstanceRun {
-        let unready = self.members.iter().find(|it| !it.1.is_ready(now));
-        let unready = unready.map(|it| format!("service {} is not ready yet", it.0));
+        let unready = self.members.iter().find(|(_, member)| !member.is_ready(now));
+        let unready = unready.map(|(name, _)| format!("service {name} is not ready yet"));
         if unready.is_none() && !self.has_started {
             self.has_started = true;
             self.members.values_mut().for_each(|member| member.crashes = 0);
@@ -262,15 +268,19 @@ impl Roster {
 
         let trouble = self.trouble(|_| true);
         let mut essential =
-            self.members.iter().filter(|it| self.routed.as_ref().is_none_or(|name| name == it.0));
-        let Some((_, serving)) = essential.find(|it| it.1.meets(StartCondition::Healthy)) else {
-            let why = trouble.or(unready.filter(|_| self.has_served));
+            self.members.iter().filter(|&(name, _)| self.routed.as_ref().is_none_or(|routed| routed == name));
+        let Some((_, serving)) = essential.find(|(_, member)| member.meets(StartCondition::Healthy)) else {
+            let why = if self.has_served { trouble.or(unready) } else { trouble };
             return why.map_or(InstanceRun::Starting, |why| InstanceRun::Unhealthy(why.into()));
         };
         self.has_served |= self.has_started || trouble.is_some() || serving.is_settled(now);
 
-        match trouble.or(unready.filter(|_| !self.has_started)) {
-            _ if !self.has_served => InstanceRun::Starting,
+        if !self.has_served {
+            return InstanceRun::Starting;
+        }
+
+        let why = if self.has_started { trouble } else { trouble.or(unready) };
+        match why {
             Some(why) => InstanceRun::Degraded(why),
             // The load is used only for scaling, so report it as normal.
             None => InstanceRun::Healthy(Load::Normal),

@@ -130,7 +130,8 @@ impl Bound {
 
         let name = selected.and_then(|name| self.foreign_name(&String::from_utf8_lossy(name)));
         if name.is_some() && self.gate.decide(&LoginAttempt { login: None, name }) == Some(true) {
-            (*command, *body) = (USE, self.gate.binding.schema.as_str().into());
+            *command = USE;
+            *body = self.gate.binding.schema.as_str().into();
         }
     }
 

@@ -134,12 +134,15 @@ pub(super) struct Reusable {
 
 impl Drop for Relayed {
     fn drop(&mut self) {
-        match self.reusable.take().filter(|_| self.has_ended || self.body.is_end_stream()) {
-            Some(Reusable { connection, owner: Some(client) }) => {
-                client.private.put(self.lease.clone(), connection)
-            }
-            Some(Reusable { connection, owner: None }) => self.lease.idle.put(connection),
-            None => {}
+        let Some(Reusable { connection, owner }) = self.reusable.take() else { return };
+        let is_complete = self.has_ended || self.body.is_end_stream();
+        if !is_complete {
+            return;
+        }
+
+        match owner {
+            Some(client) => client.private.put(self.lease.clone(), connection),
+            None => self.lease.idle.put(connection),
         }
     }
 }

@@ -93,14 +93,15 @@ impl Drop for Turn {
 fn errno(failure: Failure) -> Errno {
     // Compare with NFS 3's constants, because NFS 4 uses the same numbers for POSIX errors.
     let has_status = |status: nfsstat3| failure == Failure::Status(status as u32);
-    match () {
-        () if has_status(nfsstat3::NFS3ERR_NOSPC) || has_status(nfsstat3::NFS3ERR_DQUOT) => Errno::NOSPC,
-        () if has_status(nfsstat3::NFS3ERR_IO) => Errno::IO,
-        () if has_status(nfsstat3::NFS3ERR_STALE) => Errno::STALE,
-        () => {
-            tracing::warn!(?failure, "the share's server refuses a call on a locked file");
-            Errno::NOLCK
-        }
+    if has_status(nfsstat3::NFS3ERR_NOSPC) || has_status(nfsstat3::NFS3ERR_DQUOT) {
+        Errno::NOSPC
+    } else if has_status(nfsstat3::NFS3ERR_IO) {
+        Errno::IO
+    } else if has_status(nfsstat3::NFS3ERR_STALE) {
+        Errno::STALE
+    } else {
+        tracing::warn!(?failure, "the share's server refuses a call on a locked file");
+        Errno::NOLCK
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod docs;
 mod examples;
+mod idioms;
 mod layers;
 pub mod lints;
 mod rust;
@@ -32,6 +33,7 @@ type Check = (&'static str, fn(&Tree) -> Findings);
 const CHECKS: &[Check] = &[
     ("function length", tidy::functions_are_short),
     ("tuple parameters", tidy::parameters_are_not_tuples),
+    ("idioms", idioms::product_code_is_plain),
     ("file length", tidy::files_are_short),
     ("module docs", tidy::modules_begin_with_their_doc),
     ("unfinished code", tidy::nothing_is_unfinished),

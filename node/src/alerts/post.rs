@@ -123,7 +123,7 @@ fn timed_out() -> String {
 }
 
 /// A test notice, which only shows that delivery works.
-pub fn on_trial(city: String, sent_by: String, link: String, now: Timestamp) -> Notice {
+pub fn test_notice(city: String, sent_by: String, link: String, now: Timestamp) -> Notice {
     let warning =
         NoticeWarning { id: "test".into(), text: "Warnings of this city arrive here.".into(), remedy: None };
     Notice {
@@ -240,7 +240,7 @@ mod tests {
         std::fs::set_permissions(&post.sendmail, std::os::unix::fs::PermissionsExt::from_mode(0o755))
             .unwrap();
 
-        let notice = on_trial("agueda".into(), "n1".into(), String::new(), Timestamp(0));
+        let notice = test_notice("agueda".into(), "n1".into(), String::new(), Timestamp(0));
         let message = mail(None, "ops@town.example", &notice).unwrap();
         assert_eq!(post.by_sendmail("ops@town.example", message).await, Err(timed_out()));
     }

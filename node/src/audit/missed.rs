@@ -192,7 +192,7 @@ impl Service for AuditRepair {
     /// The deadline is long, because a new node fetches the whole audit log.
     const DEADLINE: Duration = Duration::from_secs(24 * 3600);
 
-    async fn ready(&mut self) {
+    async fn wait_until_ready(&mut self) {
         self.wait().await;
     }
 

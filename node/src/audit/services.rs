@@ -91,7 +91,7 @@ impl Service for AuditVerifier {
     /// The deadline is long enough to read 2 GiB twice from a slow disk.
     const DEADLINE: Duration = Duration::from_secs(3600);
 
-    async fn ready(&mut self) {
+    async fn wait_until_ready(&mut self) {
         self.wait().await;
     }
 

@@ -179,7 +179,7 @@ pub struct CityBackups {
 impl Service for CityBackups {
     const NAME: &str = "city-backups";
 
-    async fn ready(&mut self) {
+    async fn wait_until_ready(&mut self) {
         let mut applied = self.published.applied();
         while self.published.state().city.is_none() && applied.changed().await.is_ok() {}
     }

@@ -84,7 +84,7 @@ pub struct DirectoryMark {
 impl Service for DirectoryMark {
     const NAME: &str = "directory-mark";
 
-    async fn ready(&mut self) {
+    async fn wait_until_ready(&mut self) {
         self.raft.takes_part().await;
     }
 

@@ -294,7 +294,7 @@ impl Nodes for ClusterAccess {
         let city = state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default();
         let sent_by = state.nodes.get(&self.me()).map(|node| node.profile.name.to_string());
         let link = link::console(&state, self.me(), &state.nodes_up().map(|node| node.id).collect()).await;
-        let notice = post::on_trial(city, sent_by.unwrap_or_default(), link, self.now());
+        let notice = post::test_notice(city, sent_by.unwrap_or_default(), link, self.now());
         self.post.send(&Recipient::new(alert, project, state, &self.proposer.keyring()), &notice).await
     }
 

@@ -99,7 +99,7 @@ impl StoredFiles {
 impl Service for StoredFiles {
     const NAME: &str = "stored-files";
 
-    async fn ready(&mut self) {
+    async fn wait_until_ready(&mut self) {
         sleep(FILES_INTERVAL).await;
     }
 
@@ -158,7 +158,7 @@ impl DiskCapacity {
 impl Service for DiskCapacity {
     const NAME: &str = "disk-capacity";
 
-    async fn ready(&mut self) {
+    async fn wait_until_ready(&mut self) {
         self.wait().await;
     }
 

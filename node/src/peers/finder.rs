@@ -62,7 +62,7 @@ pub struct PeerAddresses {
 impl Service for PeerAddresses {
     const NAME: &str = "peer-addresses";
 
-    async fn ready(&mut self) {
+    async fn wait_until_ready(&mut self) {
         self.wait().await;
     }
 

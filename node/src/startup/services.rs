@@ -1,8 +1,8 @@
 //! Services of a node: whatever derives this node's configuration from the state, applies it, and reports.
 //!
 //! ```text
-//!   ready ─▶ reconcile ─▶ wait ─▶ reconcile ─▶ …
-//!               └─ fails or hangs ─▶ retried after a pause ─▶ keeps failing ─▶ a warning in `scpctl status`
+//!   wait_until_ready ─▶ reconcile ─▶ wait ─▶ reconcile ─▶ …
+//!                          └─ fails or hangs ─▶ retried after a pause ─▶ keeps failing ─▶ a warning in `scpctl status`
 //! ```
 //! To add one, implement [`Service`] and start it in [`crate::startup::member`]. What the scheduler places on a node (VMs, replicas,
 //! database members) is not a service: the agent issues ops for it.
@@ -34,7 +34,7 @@ pub trait Service: Send + 'static {
     const FINISHES_ROUND: bool = false;
 
     /// Waits until `reconcile` can be called for the first time.
-    fn ready(&mut self) -> impl Future<Output = ()> + Send {
+    fn wait_until_ready(&mut self) -> impl Future<Output = ()> + Send {
         async {}
     }
 
@@ -72,7 +72,7 @@ impl Services {
     /// Runs a service until `stop` is cancelled. Its futures are boxed, so that all services share the code around them.
     pub async fn run<S: Service>(self, mut service: S, stop: CancellationToken) {
         self.records().insert(S::NAME, Record::default());
-        let mut due = stop.run_until_cancelled(service.ready().boxed()).await;
+        let mut due = stop.run_until_cancelled(service.wait_until_ready().boxed()).await;
         while due.is_some() {
             let round = timeout(S::DEADLINE, service.reconcile().boxed());
             let outcome = match S::FINISHES_ROUND {

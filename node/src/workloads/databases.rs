@@ -144,7 +144,7 @@ impl DatabaseProxy {
 impl Service for DatabaseProxy {
     const NAME: &str = "database-proxy";
 
-    async fn ready(&mut self) {
+    async fn wait_until_ready(&mut self) {
         self.wait().await;
     }
 

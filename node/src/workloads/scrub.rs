@@ -57,7 +57,7 @@ impl Service for ImageScrub {
     const RETRY_PAUSE_MAX: Duration = Duration::from_secs(3600);
     const DEADLINE: Duration = INTERVAL;
 
-    async fn ready(&mut self) {
+    async fn wait_until_ready(&mut self) {
         let due_in = INTERVAL.saturating_sub(self.0.time_since_scrub().unwrap_or(INTERVAL));
         tokio::time::sleep(due_in.max(AFTER_START)).await;
     }
@@ -90,8 +90,8 @@ impl Service for ImageAndCopyScrub {
     const RETRY_PAUSE_MAX: Duration = ImageScrub::RETRY_PAUSE_MAX;
     const DEADLINE: Duration = INTERVAL;
 
-    async fn ready(&mut self) {
-        self.image_scrub.ready().await;
+    async fn wait_until_ready(&mut self) {
+        self.image_scrub.wait_until_ready().await;
     }
 
     async fn reconcile(&mut self) -> Result<()> {

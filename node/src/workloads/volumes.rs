@@ -62,7 +62,7 @@ impl Service for VolumeProcesses {
     const NAME: &str = "volume-processes";
     const FINISHES_ROUND: bool = true;
 
-    async fn ready(&mut self) {
+    async fn wait_until_ready(&mut self) {
         self.wait().await;
     }
 
@@ -125,7 +125,7 @@ impl Service for OldReplicas {
     const NAME: &str = "old-replicas";
     const FINISHES_ROUND: bool = true;
 
-    async fn ready(&mut self) {
+    async fn wait_until_ready(&mut self) {
         self.wait().await;
     }
 

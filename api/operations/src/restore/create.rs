@@ -45,7 +45,7 @@ pub(super) struct Creation {
     /// The commands, excluding those that an earlier attempt has committed.
     pub commands: Vec<Command>,
     /// A call for dry runs, whose copy of the state has the commands applied.
-    pub trial: Call,
+    pub rehearsal: Call,
     /// Base images that the project cannot use. The restored volumes contain a copy of their data, but do not reference them.
     pub copied: Vec<Subject>,
 }
@@ -165,7 +165,7 @@ pub(super) async fn commit(
 
 impl Creation {
     pub fn rehearse(run: &Run, selection: &Selection, loaded: &Loaded) -> Result<Self, Problem> {
-        let mut creation = Self { commands: Vec::new(), trial: run.step(), copied: Vec::new() };
+        let mut creation = Self { commands: Vec::new(), rehearsal: run.step(), copied: Vec::new() };
         // Compare the project too, so that an id which another project has taken is refused, not mistaken for
         // an object from an earlier attempt.
         let is_created = |subject| run.call.state.project_of(subject) == Some(selection.project);
@@ -215,20 +215,20 @@ impl Creation {
             labels: Default::default(),
             command: Some(command),
             annotations: None,
-            fence: self.trial.fence,
+            fence: self.rehearsal.fence,
             protects: false,
             restores: None,
         }
     }
 
     fn add(&mut self, amend: Amend) -> Result<(), Problem> {
-        let name = amend.command.as_ref().and_then(|command| Asked::of(&self.trial.state, command));
-        name.as_ref().map_or(Ok(()), |name| name.is_free_in_any_case(&self.trial.state))?;
+        let name = amend.command.as_ref().and_then(|command| Asked::of(&self.rehearsal.state, command));
+        name.as_ref().map_or(Ok(()), |name| name.is_free_in_any_case(&self.rehearsal.state))?;
 
-        let actor = self.trial.actor();
+        let actor = self.rehearsal.actor();
         let command = Command::Amend(Box::new(amend));
-        let applied = Arc::make_mut(&mut self.trial.state).rehearse(actor, &command);
-        applied.map_err(|rejection| self.trial.refused(name.as_ref(), None, rejection))?;
+        let applied = Arc::make_mut(&mut self.rehearsal.state).rehearse(actor, &command);
+        applied.map_err(|rejection| self.rehearsal.refused(name.as_ref(), None, rejection))?;
         self.commands.push(command);
         Ok(())
     }
@@ -253,11 +253,13 @@ impl Creation {
 
         if let Command::CreateResource(create) = &mut command {
             match &mut create.spec {
-                Spec::Network(network) => may_grant(&self.trial, network.external)?,
-                Spec::Subnet(subnet) => may_grant(&self.trial, self.trial.state.bridged_to(subnet.network))?,
-                Spec::LoadBalancer(balancer) => may_open_port(&self.trial, balancer)?,
+                Spec::Network(network) => may_grant(&self.rehearsal, network.external)?,
+                Spec::Subnet(subnet) => {
+                    may_grant(&self.rehearsal, self.rehearsal.state.bridged_to(subnet.network))?
+                }
+                Spec::LoadBalancer(balancer) => may_open_port(&self.rehearsal, balancer)?,
                 Spec::Volume(volume) if fills => {
-                    let call = &self.trial;
+                    let call = &self.rehearsal;
                     let project = selection.project;
                     let image = volume.image.take_if(|id| call.state.usable_image(*id, project).is_err());
                     self.copied.extend(image.map(Subject::Image));
@@ -277,7 +279,7 @@ impl Creation {
         self.add(Amend {
             labels: record.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
             annotations: record.annotations.as_ref().map(annotated),
-            fence: self.trial.fence.map(|fence| OperationFence { fills, ..fence }),
+            fence: self.rehearsal.fence.map(|fence| OperationFence { fills, ..fence }),
             protects: record.is_protected,
             restores: Some(Box::new(Restoration { class: record.class, details, last_app })),
             ..self.amended(command)
@@ -292,7 +294,7 @@ impl Creation {
         let name = record.name.clone();
         let project = selection.project;
         let visibility = Visibility::Private;
-        let held_by = self.trial.cluster().node();
+        let held_by = self.rehearsal.cluster().node();
         Ok(match (record.subject, record.spec.clone()) {
             (Subject::Project(id), SavedSpec::Project(saved)) => {
                 let create = CreateProject {
@@ -337,10 +339,13 @@ impl Creation {
     }
 
     fn department(&mut self, name: &Name) -> Result<DepartmentId, Problem> {
-        if let Some(Subject::Department(id)) = self.trial.state.named(NameScope::Departments, name.as_str()) {
+        if let Some(Subject::Department(id)) =
+            self.rehearsal.state.named(NameScope::Departments, name.as_str())
+        {
             return Ok(id);
         }
-        let id = DepartmentId(derived(self.trial.made(self.trial.fence)?.operation.0, &[b"department"]));
+        let id =
+            DepartmentId(derived(self.rehearsal.made(self.rehearsal.fence)?.operation.0, &[b"department"]));
         self.add(self.amended(Command::CreateDepartment(CreateDepartment { id, name: name.clone() })))?;
         Ok(id)
     }
@@ -352,8 +357,8 @@ impl Creation {
             return None;
         };
 
-        let state = &self.trial.state;
-        let present = self.trial.state.resources.get(&key)?;
+        let state = &self.rehearsal.state;
+        let present = self.rehearsal.state.resources.get(&key)?;
         let is_new = |kind, id| {
             selection.new.iter().any(|record| record.subject == Subject::Resource(ResourceKey { kind, id }))
         };
@@ -376,7 +381,7 @@ impl Creation {
 
     /// Lists the addresses, host names and devices that the restore could not give back to an object.
     fn missing(&self, record: &SavedRecord) -> Vec<String> {
-        let state = &self.trial.state;
+        let state = &self.rehearsal.state;
         match (record.subject, &record.spec) {
             (Subject::Resource(key), SavedSpec::Resource(saved)) => {
                 let present = addresses(state.resources.get(&key).map_or(saved, |resource| &resource.spec));

@@ -67,19 +67,19 @@ pub fn lost_parts(state: &State, subject: Subject) -> Vec<Subject> {
 }
 
 impl Fills {
-    /// Finds the objects that need data from the backups. The state of `trial` already includes the objects
+    /// Finds the objects that need data from the backups. The state of `rehearsal` already includes the objects
     /// to be created.
     pub async fn find(
         run: &Run,
-        trial: &Call,
+        rehearsal: &Call,
         request: &Request,
         selection: &Selection,
         loaded: &Loaded,
     ) -> Result<Self, Problem> {
-        let state = &*trial.state;
+        let state = &*rehearsal.state;
         let operation = run.call.made(run.record())?.id;
         let mut fills = Vec::new();
-        may_be_here(trial, selection)?;
+        may_be_here(rehearsal, selection)?;
         warn_of_omitted(run, request, loaded);
 
         let mut lost = lost_parts(state, selection.root);
@@ -99,13 +99,13 @@ impl Fills {
         for subject in lost {
             let fill = match subject {
                 Subject::Image(id) => {
-                    let content = &trial.made(state.compute.images.get(&id))?.content;
+                    let content = &rehearsal.made(state.compute.images.get(&id))?.content;
                     let source = loaded.with_image(state, request, content.digest).await?;
                     let destination = Destination::Image(id);
                     let data_bytes = content.size_bytes;
                     source.map(|source| Fill { subject, destination, source, data_bytes })
                 }
-                _ => of_service(trial, subject, selection.original(subject), loaded)?,
+                _ => of_service(rehearsal, subject, selection.original(subject), loaded)?,
             };
 
             let why = texts::backups_time_in_lack(&request.target, &state.title(subject));
@@ -125,7 +125,7 @@ impl Fills {
         // Check the total space only in the first attempt, because the replicas of an earlier attempt may
         // still reserve space.
         if run.record().is_some_and(|record| record.attempts == 1) {
-            check_total(trial, &fills)?;
+            check_total(rehearsal, &fills)?;
         }
 
         Ok(Self(fills))
@@ -198,9 +198,9 @@ fn warn_of_omitted(run: &Run, request: &Request, loaded: &Loaded) {
 
 /// Checks that the project's data rules allow its data on this node. A deleted project's rules are only in
 /// the backup, so they could not be checked when this node was chosen as runner.
-fn may_be_here(trial: &Call, selection: &Selection) -> Result<(), Problem> {
-    let here = trial.made(trial.state.nodes.get(&trial.cluster().node()))?;
-    let ban = feasibility::ban_of_new_image(&trial.state, selection.project, Visibility::Private, here);
+fn may_be_here(rehearsal: &Call, selection: &Selection) -> Result<(), Problem> {
+    let here = rehearsal.made(rehearsal.state.nodes.get(&rehearsal.cluster().node()))?;
+    let ban = feasibility::ban_of_new_image(&rehearsal.state, selection.project, Visibility::Private, here);
     let Some(obstacle) = ban else { return Ok(()) };
     Err(Problem::new(
         Code::DataForbidden,
@@ -211,7 +211,7 @@ fn may_be_here(trial: &Call, selection: &Selection) -> Result<(), Problem> {
 
 /// Plans the restore of one service's data. Returns `None` if the backups lack the service.
 fn of_service(
-    trial: &Call,
+    rehearsal: &Call,
     subject: Subject,
     saved: Subject,
     loaded: &Loaded,
@@ -220,16 +220,16 @@ fn of_service(
     let (destination, data_bytes) = match (subject, saved) {
         (Subject::Vm(id), _) => (Destination::Firmware(id), 0),
         (Subject::Resource(ResourceKey { kind: Kind::Database, id }), _) => {
-            check_member(trial, subject, id)?;
+            check_member(rehearsal, subject, id)?;
             (Destination::Database(id, at), source.entry.backup.data_bytes)
         }
         (Subject::Resource(ResourceKey { id, .. }), Subject::Resource(saved)) => {
             let Some(size) = source.backup.volumes().remove(&saved.id) else { return Ok(None) };
-            data::check_space(trial, id, size)?;
+            data::check_space(rehearsal, id, size)?;
             // If the backup predates the volume's use as a share, a guest may have written its file system,
             // so check that it may be mounted.
-            if trial.state.is_share_in_use(id) && source.entry.backup.item.kind != SavedKind::Share {
-                may_mount_foreign(trial)?;
+            if rehearsal.state.is_share_in_use(id) && source.entry.backup.item.kind != SavedKind::Share {
+                may_mount_foreign(rehearsal)?;
             }
             (Destination::Volume { saved: saved.id, id }, size.data_bytes)
         }
@@ -240,9 +240,9 @@ fn of_service(
 }
 
 /// Checks that the servers together have room for one copy of everything.
-fn check_total(trial: &Call, fills: &[Fill]) -> Result<(), Problem> {
-    let state = &trial.state;
-    let live = trial.cluster().live_nodes();
+fn check_total(rehearsal: &Call, fills: &[Fill]) -> Result<(), Problem> {
+    let state = &rehearsal.state;
+    let live = rehearsal.cluster().live_nodes();
     let sizes = fills.iter().filter_map(|fill| match fill.destination {
         Destination::Volume { id, .. } => Some(state.spec_of::<Volume>(id)?.size_mib),
         Destination::Database(id, _) => Some(state.spec_of::<Database>(id)?.resources.disk_mib),
@@ -267,9 +267,9 @@ fn check_total(trial: &Call, fills: &[Fill]) -> Result<(), Problem> {
 }
 
 /// Checks that some server has the memory and the disk for a database's primary.
-fn check_member(trial: &Call, subject: Subject, id: ResourceId) -> Result<(), Problem> {
-    let state = &trial.state;
-    let needs = Resources { vcpus: 0, ..trial.made(state.spec_of::<Database>(id))?.resources };
+fn check_member(rehearsal: &Call, subject: Subject, id: ResourceId) -> Result<(), Problem> {
+    let state = &rehearsal.state;
+    let needs = Resources { vcpus: 0, ..rehearsal.made(state.spec_of::<Database>(id))?.resources };
     let is_placed = state.storage.databases.get(&id).is_some_and(|status| !status.members.is_empty());
     if is_placed || state.nodes_up().any(|node| state.free(node).holds(needs)) {
         return Ok(());

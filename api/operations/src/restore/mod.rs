@@ -210,8 +210,8 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     let selection = Selection::new(run, request, &loaded)?;
     let mut changed = vec![selection.root];
     if run.record().is_some_and(|record| !record.is_published) {
-        let Creation { commands, trial, mut copied } = Creation::rehearse(run, &selection, &loaded)?;
-        let fills = Fills::find(run, &trial, request, &selection, &loaded).await?;
+        let Creation { commands, rehearsal, mut copied } = Creation::rehearse(run, &selection, &loaded)?;
+        let fills = Fills::find(run, &rehearsal, request, &selection, &loaded).await?;
         if request.is_of_project()
             && selection.new.is_empty()
             && fills.is_empty()

@@ -205,9 +205,9 @@ fn check(call: &Call, project: ProjectId, vm: &v1::VmCreate, volumes: &[NewVolum
     let new = || volumes.iter().filter(|volume| !call.state.resources.contains_key(&volume.key));
     let disk_mib = new().filter_map(|volume| volume.order.size_mib).fold(0, u64::saturating_add).max(1);
     let blank = v1::VmCreate { power: v1::Power::Stopped, disk_mib: Some(disk_mib), ..vm.clone() };
-    let mut trial = call.step();
-    let command = creation(&mut trial, blank)?;
-    trial.try_out(Command::CreateVm(Box::new(command)))?;
+    let mut rehearsal = call.step();
+    let command = creation(&mut rehearsal, blank)?;
+    rehearsal.try_out(Command::CreateVm(Box::new(command)))?;
 
     match new()
         .find(|volume| call.state.find_resource(Kind::Volume, Some(project), &volume.order.name).is_some())

@@ -52,7 +52,7 @@ pub struct Upgrade {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UpgradePhase {
-    /// A trial upgrade runs on a copy restored from backups, while the primary keeps serving.
+    /// The upgrade is rehearsed on a test restore, while the primary keeps serving.
     Rehearsing,
     /// The upgrade waits until all members run.
     Ready,

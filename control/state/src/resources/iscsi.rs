@@ -36,7 +36,7 @@ pub(super) fn export(state: &State, draft: &Draft<'_>, asked: IscsiExport) -> Re
         };
     }
 
-    is_unused(state, asked.volume)?;
+    require_unused(state, asked.volume)?;
     let external = match asked.external {
         Some(external) => external,
         None => external_with_room(state)?,
@@ -46,7 +46,7 @@ pub(super) fn export(state: &State, draft: &Draft<'_>, asked: IscsiExport) -> Re
     Ok(IscsiExport { external: Some(external), address, inner_address, ..asked })
 }
 
-fn is_unused(state: &State, id: ResourceId) -> Result<(), Rejection> {
+fn require_unused(state: &State, id: ResourceId) -> Result<(), Rejection> {
     let key = ResourceKey { kind: Kind::Volume, id };
     let subject = Subject::Resource(key);
 

@@ -283,7 +283,7 @@ impl Service for MailDelivery {
 
     /// Waits until the state is up to date, because after a restart it may still name a former mail relay.
     /// From then on, delivery needs no quorum.
-    async fn ready(&mut self) {
+    async fn wait_until_ready(&mut self) {
         while !freshness::is_caught_up(&self.fresh) {
             tokio::time::sleep(INTERVAL).await;
         }

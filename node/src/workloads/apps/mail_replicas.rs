@@ -211,7 +211,7 @@ impl Service for MailReplicas {
 
     /// Waits until the state is up to date, because its data policies decide where mail may be copied. From
     /// then on, only taking over a lost node's mail needs a quorum.
-    async fn ready(&mut self) {
+    async fn wait_until_ready(&mut self) {
         while !freshness::is_caught_up(&self.fresh) {
             sleep(INTERVAL).await;
         }

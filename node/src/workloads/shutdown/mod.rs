@@ -246,8 +246,8 @@ impl<S: Service> Service for Pausing<S> {
     const DEADLINE: Duration = S::DEADLINE;
     const FINISHES_ROUND: bool = S::FINISHES_ROUND;
 
-    async fn ready(&mut self) {
-        self.service.ready().await;
+    async fn wait_until_ready(&mut self) {
+        self.service.wait_until_ready().await;
     }
 
     async fn reconcile(&mut self) -> anyhow::Result<()> {

@@ -68,7 +68,7 @@ impl Import<'_> {
         }
 
         for router in &source.routers {
-            self.router(router).await.map_err(within("router", &router.name))?;
+            self.import_router(router).await.map_err(within("router", &router.name))?;
         }
 
         Ok(())
@@ -92,7 +92,7 @@ impl Import<'_> {
         self.finish(source.into(), &made.id).await
     }
 
-    async fn router(&self, source: &Resource<v1::Router>) -> Result<()> {
+    async fn import_router(&self, source: &Resource<v1::Router>) -> Result<()> {
         let all = self.source;
         let router = &source.spec;
         let is_connected =

@@ -2,7 +2,7 @@
 
 use scp_client::{client::Client, v1};
 
-use super::{find, format_question, is_unused, say_added};
+use super::{find, format_question, require_unused, say_added};
 use crate::{
     app::App,
     error::{CliError, Result},
@@ -36,7 +36,7 @@ impl FirstDisks {
                 CliError::not_found(format!("this server has no disk {word}")).remedy(LIST_DISKS)
             })?;
             if device.disk.is_none() {
-                is_unused(HERE, device).map_err(|error| {
+                require_unused(HERE, device).map_err(|error| {
                     if device.empty_with.is_some() { error } else { error.remedy(LIST_DISKS) }
                 })?;
                 terminal::confirm(&format_question(HERE, device), self.yes)?;

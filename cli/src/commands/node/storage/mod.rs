@@ -148,7 +148,7 @@ async fn confirm_device(client: &Client, order: &Add, word: &str) -> Result<Stri
     })?;
 
     if device.disk.is_none() {
-        is_unused(node, device)?;
+        require_unused(node, device)?;
         terminal::confirm(&format_question(node, device), yes)?;
     }
 
@@ -165,7 +165,7 @@ fn format_question(node: &str, device: &v1::Device) -> String {
 }
 
 /// Fails if the disk is in use. The user has to erase its data explicitly.
-fn is_unused(node: &str, device: &v1::Device) -> Result<()> {
+fn require_unused(node: &str, device: &v1::Device) -> Result<()> {
     let Some(what) = &device.in_use else { return Ok(()) };
     let error = CliError::new(Exit::Refused, "disk_in_use", format!("{} of {node} {what}", device.path));
     Err(match &device.empty_with {
@@ -306,10 +306,10 @@ mod tests {
     #[test]
     fn what_is_in_use_is_refused_with_the_command_that_empties_it() {
         let mut used = device("/dev/sdb", "ata-WDC_2");
-        assert!(is_unused("n1", &used).is_ok());
+        assert!(require_unused("n1", &used).is_ok());
         used.in_use = Some("has partitions: /dev/sdb1".into());
         used.empty_with = Some("wipefs --all /dev/sdb1 /dev/sdb".into());
-        let error = is_unused("n1", &used).expect_err("it is refused");
+        let error = require_unused("n1", &used).expect_err("it is refused");
         assert_eq!(error.what, "/dev/sdb of n1 has partitions: /dev/sdb1");
         assert!(error.remedy.is_some_and(|it| it.ends_with("type on n1: wipefs --all /dev/sdb1 /dev/sdb")));
     }

@@ -95,12 +95,12 @@ pub async fn import(args: &Import, app: &App) -> Result<()> {
 
     // Fail if another operation is running on this database, even if this import will run locally. A dry run
     // with an empty password detects that, because the server checks for conflicts before the password.
-    let trial = DumpImport {
+    let dry_run = DumpImport {
         into: DatabaseLogin { password: Some(String::new()), ..into.clone() },
         dump: Dump::default(),
     };
 
-    if let Err(rival) = app.client().await?.check_operation(&Request::DumpImport(trial), 0).await
+    if let Err(rival) = app.client().await?.check_operation(&Request::DumpImport(dry_run), 0).await
         && rival.code() == "name_taken"
     {
         return Err(rival.into());

@@ -23,7 +23,7 @@ use crate::{
     apply::{Change, Effect, Verdict},
 };
 
-/// How long a major upgrade waits for all members to be running, after its trial run (rehearsal) has succeeded.
+/// How long a major upgrade waits for all members to be running, after its rehearsal has succeeded.
 const READY_MS_MAX: u64 = 10 * 60_000;
 const FORMER_VERSIONS_MAX: usize = 100;
 

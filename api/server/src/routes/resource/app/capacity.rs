@@ -75,20 +75,20 @@ fn fits(
             .fold(state.free(node), |sum, instance| sum.plus(instance.takes).plus(state.sandbox_overhead()));
         (node, Room { offered: state.offered(node), free })
     });
-    let mut trial = Trial { state, project, rooms: rooms.collect() };
+    let mut rehearsal = Rehearsal { state, project, rooms: rooms.collect() };
 
     let size =
         Resources { vcpus: 1, memory_mib: query.database_memory_mib, disk_mib: query.database_storage_mib };
     let members = if single_server { 1 } else { MEMBERS_MIN }..=MEMBERS;
     if query.database_memory_mib > 0 {
-        trial.place(texts::database(), members, |node| state.member_needs(size, Some(node.id)))?;
+        rehearsal.place(texts::database(), members, |node| state.member_needs(size, Some(node.id)))?;
     }
-    trial
+    rehearsal
         .place(texts::share(), 1..=1, |_| Resources { disk_mib: query.share_mib, ..Resources::default() })?;
     if query.instances > 0 || resized.is_some() {
         let memory_mib = query.instance_memory_mib.max(if query.needs_build { BUILD_MEMORY_MIB } else { 0 });
         let needs = Resources { memory_mib, ..Resources::default() }.plus(state.sandbox_overhead());
-        trial.place(scp_model::texts::instance(), 1..=1, |_| needs)?;
+        rehearsal.place(scp_model::texts::instance(), 1..=1, |_| needs)?;
     }
     let private_shares = state.level >= Level::FIFTH;
     // Also if no server serves shares: a push then fails at its share, instead of discarding what is written.
@@ -122,14 +122,14 @@ fn check_quota(state: &State, project: ProjectId, query: &CapacityQuery) -> Resu
     quota_suffices(state, Some(project), Resources { vcpus: 0, memory_mib, disk_mib })
 }
 
-/// The nodes' free capacity during a trial placement.
-struct Trial<'a> {
+/// The nodes' free capacity during the rehearsal of a placement.
+struct Rehearsal<'a> {
     state: &'a State,
     project: ProjectId,
     rooms: Vec<(&'a Node, Room)>,
 }
 
-impl Trial<'_> {
+impl Rehearsal<'_> {
     /// Places as many units as `count` allows, each on its own node.
     fn place(
         &mut self,

@@ -69,6 +69,7 @@ mod secrets;
 pub mod snapshot;
 mod stored;
 mod tags;
+mod thread_safety;
 mod titles;
 mod transit;
 pub mod trash;

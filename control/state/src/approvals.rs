@@ -341,9 +341,10 @@ impl State {
             None => user.to_string(),
         };
         let names: Vec<String> = set.approvers.iter().map(name).collect();
-        Some(match names.is_empty() {
-            true => format!("switch off the two-person rule of {owner}"),
-            false => format!("make {} the approvers of {owner}", names.join(", ")),
+        Some(if names.is_empty() {
+            format!("switch off the two-person rule of {owner}")
+        } else {
+            format!("make {} the approvers of {owner}", names.join(", "))
         })
     }
 

@@ -104,13 +104,12 @@ impl Chain {
 
     pub fn head_after(self, index: u64, proposal: &[u8], note: &[u8]) -> Digest {
         let link = Sha256::new().chain_update(self.head.0).chain_update(index.to_be_bytes());
-        let link = match self.covers_notes {
-            true => {
-                // Prefix the length, so that no byte can move between the proposal and the note.
-                let length = (proposal.len() as u64).to_be_bytes();
-                link.chain_update(length).chain_update(proposal).chain_update(note)
-            }
-            false => link.chain_update(proposal),
+        let link = if self.covers_notes {
+            // Prefix the length, so that no byte can move between the proposal and the note.
+            let length = (proposal.len() as u64).to_be_bytes();
+            link.chain_update(length).chain_update(proposal).chain_update(note)
+        } else {
+            link.chain_update(proposal)
         };
         Digest(link.finalize().into())
     }
@@ -160,11 +159,10 @@ impl AuditNote {
 /// secrets, and are copied for investigations.
 pub(crate) fn redacted(level: Level, proposal: &Proposal) -> Option<Vec<u8>> {
     let emptied = redact::emptied(&proposal.command);
-    let digested = match level >= Level::THIRD {
-        true => {
-            Digester { salt: proposal.request, level }.command(emptied.as_ref().unwrap_or(&proposal.command))
-        }
-        false => None,
+    let digested = if level >= Level::THIRD {
+        Digester { salt: proposal.request, level }.command(emptied.as_ref().unwrap_or(&proposal.command))
+    } else {
+        None
     };
     let command = digested.or(emptied)?;
 

@@ -135,22 +135,18 @@ impl State {
             return Some(message::class_not_selected(own));
         }
 
-        match target.settings.country {
-            Some(country) => self
-                .forbids_parts(&parts, self.law_in(country), now)
-                .map(|_| message::country_forbidden(country)),
-            None => {
-                parts.iter().any(|part| self.has_policy(part.project)).then(message::target_country_unknown)
-            }
-        }
+        let Some(country) = target.settings.country else {
+            let is_restricted = parts.iter().any(|part| self.has_policy(part.project));
+            return is_restricted.then(message::target_country_unknown);
+        };
+        let is_forbidden = self.forbids_parts(&parts, self.law_in(country), now).is_some();
+        is_forbidden.then(|| message::country_forbidden(country))
     }
 
     /// Whether a project restricts the countries of its data.
     pub fn has_policy(&self, project: ProjectId) -> bool {
-        self.residency
-            .projects
-            .get(&project)
-            .is_some_and(|project| project.all().any(|residency| !residency.policy.clauses.is_empty()))
+        let Some(residency) = self.residency.projects.get(&project) else { return false };
+        residency.all().any(|rules| !rules.policy.clauses.is_empty())
     }
 
     /// The owners of the data in a project's backup: the project, and the owners of its volumes' base images.
@@ -174,23 +170,20 @@ impl State {
     /// subject to that project's rules.
     pub fn images_for_target(&self, key: &RepositoryKey, now: Timestamp) -> Vec<&Image> {
         let Some(target) = self.backups.targets.get(&key.target) else { return Vec::new() };
-        let held = self.images_to_back_up(key.project).filter(|image| !image.is_lost());
-        held.filter(|image| {
-            image.owner() == key.project || self.rule_against(target, image.owner(), now).is_none()
-        })
-        .collect()
+        self.images_to_back_up(key.project)
+            .filter(|image| !image.is_lost())
+            .filter(|image| {
+                image.owner() == key.project || self.rule_against(target, image.owner(), now).is_none()
+            })
+            .collect()
     }
 
     /// The Raft index up to which the audit log is withheld from a target, because its entries may name a
     /// project that is barred from that target; 0 if nothing is withheld.
     pub fn audit_withheld_through(&self, target: &Name, now: Timestamp) -> u64 {
         let Some(target) = self.backups.targets.get(target) else { return self.index };
-        let leaves_out = self
-            .tenancy
-            .projects
-            .keys()
-            .any(|project| self.rule_against(target, Some(*project), now).is_some());
-        if leaves_out { self.index } else { target.audit_withheld_through }
+        let is_barred = |project: &ProjectId| self.rule_against(target, Some(*project), now).is_some();
+        if self.tenancy.projects.keys().any(is_barred) { self.index } else { target.audit_withheld_through }
     }
 
     /// The nodes that are up, reach the target, and may see the repository's data.

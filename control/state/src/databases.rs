@@ -68,9 +68,12 @@ impl State {
         }
 
         let is_needed = status.members.get(&node).is_some_and(|member| member.is_confirmed);
-        let follows = |primary| match primary == node {
-            true => self.primary_role(database, status),
-            false => Role::Replica { of: primary, is_needed },
+        let follows = |primary| {
+            if primary == node {
+                self.primary_role(database, status)
+            } else {
+                Role::Replica { of: primary, is_needed }
+            }
         };
 
         let stops = status.former.filter(|former| {

@@ -262,10 +262,11 @@ pub(crate) fn settle_replicas(state: &mut State, id: ResourceId) {
     let has = status.map_or(0, |status| status.replicas.len());
 
     // Leave out a lost volume, because it has no replica to copy from.
-    match has != wanted && !status.is_some_and(VolumeStatus::is_lost) {
-        true => state.derived.volumes_to_adjust.insert(id),
-        false => state.derived.volumes_to_adjust.remove(&id),
-    };
+    if has != wanted && !status.is_some_and(VolumeStatus::is_lost) {
+        state.derived.volumes_to_adjust.insert(id);
+    } else {
+        state.derived.volumes_to_adjust.remove(&id);
+    }
 }
 
 fn allocate(state: &mut State, node: NodeId, unit: Unit, takes: Resources) -> Result<(), String> {
@@ -417,8 +418,9 @@ pub(crate) fn settle_copy(state: &mut State, image: ImageId, node: NodeId) {
 }
 
 fn keep(set: &mut OrdSet<(ImageId, NodeId)>, member: (ImageId, NodeId), belongs: bool) {
-    match belongs {
-        true => set.insert(member),
-        false => set.remove(&member),
-    };
+    if belongs {
+        set.insert(member);
+    } else {
+        set.remove(&member);
+    }
 }

@@ -50,7 +50,7 @@ impl Rooms {
 impl State {
     /// Disks that were added to a node.
     pub fn disks_on(&self, node: NodeId) -> impl Iterator<Item = (DiskId, &Disk)> {
-        let disks = self.storage.disks.range(whole(node));
+        let disks = self.storage.disks.range(disk_keys(node));
         disks.map(|((_, id), disk)| (*id, disk))
     }
 
@@ -93,14 +93,17 @@ impl State {
     /// Unallocated space on each of a node's disks; `None` if the node has only its system disk.
     fn rooms(&self, node: &Node, allocated: Resources) -> Option<Rooms> {
         self.disks_on(node.id).next()?;
-        let promised = self.derived.on_disks.range(whole(node.id));
+        let promised = self.derived.on_disks.range(disk_keys(node.id));
         let mut on_system = allocated.disk_mib.saturating_sub(promised.map(|(_, mib)| mib).sum());
-        let added = self.disks_on(node.id).filter(|(_, disk)| disk.takes_copies());
-        let free =
-            |(id, disk): (DiskId, &Disk)| self.offered_on(disk).saturating_sub(self.promised_on(node.id, id));
         let offered = self.offered_by_system(node).disk_mib;
-        let mut added: Vec<(DiskId, u64)> = added.map(|(id, disk)| (id, free((id, disk)))).collect();
 
+        let mut added: Vec<(DiskId, u64)> = self
+            .disks_on(node.id)
+            .filter(|(_, disk)| disk.takes_copies())
+            .map(|(id, disk)| (id, self.offered_on(disk).saturating_sub(self.promised_on(node.id, id))))
+            .collect();
+
+        // If less than a quarter of the system disk is free, the databases' reserve moves to the added disks.
         let mut reserve =
             if self.level >= Level::FOURTH { self.database_reserve(node.id).disk_mib } else { 0 };
         if reserve > 0 && offered.saturating_sub(on_system) < offered / 4 {
@@ -149,15 +152,17 @@ impl State {
             }
         }
 
-        let taken = self.sans_beside(unit, node);
-        let mut apart = rooms.clone();
-        apart.added.retain(|(disk, _)| self.san_of(node, Some(*disk)).is_none_or(|san| !taken.contains(san)));
+        let used_sans = self.sans_beside(unit, node);
+        let mut on_other_sans = rooms.clone();
+        on_other_sans
+            .added
+            .retain(|(disk, _)| self.san_of(node, Some(*disk)).is_none_or(|san| !used_sans.contains(san)));
 
         let size = Resources { disk_mib: size_mib, ..Resources::default() };
         let on_system =
             if matches!(unit, Unit::Member(_)) { self.member_needs(size, Some(node)) } else { size };
         let is_system_full = rooms.system_mib < on_system.disk_mib;
-        match apart.choose(size_mib) {
+        match on_other_sans.choose(size_mib) {
             Some(disk) => Some(disk),
             None if is_system_full => rooms.choose(size_mib),
             None => None,
@@ -241,6 +246,6 @@ impl State {
 }
 
 /// The key range of all disks of a node.
-fn whole(node: NodeId) -> std::ops::RangeInclusive<(NodeId, DiskId)> {
+fn disk_keys(node: NodeId) -> std::ops::RangeInclusive<(NodeId, DiskId)> {
     (node, DiskId::from_u128(0))..=(node, DiskId::from_u128(u128::MAX))
 }

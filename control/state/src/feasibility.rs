@@ -197,9 +197,10 @@ fn has_sandboxes(node: &Node) -> bool {
 }
 
 fn no_root(node: &Node, root: &RootSpec) -> Obstacle {
-    match has_sandboxes(node) {
-        true => Obstacle::NoRoot { root: root.to_string() },
-        false => Obstacle::NoEngine { engine: "runc".into() },
+    if has_sandboxes(node) {
+        Obstacle::NoRoot { root: root.to_string() }
+    } else {
+        Obstacle::NoEngine { engine: "runc".into() }
     }
 }
 

@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Epoch, Kind, Level, NodeId, ResourceKey, Subject, Unit,
+    Epoch, Kind, Level, NodeId, ResourceKey, Resources, Subject, Unit,
     compliance::holding::Holding,
     vm::{Vm, VmPhase},
     volume::{Contents, Volume, VolumeStatus},
@@ -32,13 +32,13 @@ type Verdict = Result<(), String>;
 /// Checks all invariants. Linear in the size of the state.
 pub fn check(state: &State) -> Verdict {
     tables_are_sound(state)?;
-    ring_and_requests_are_whole(state)
+    ring_and_requests_are_sound(state)
 }
 
 /// Checks all invariants, but does not recompute the derived data. For a state whose derived data was just rebuilt.
 pub(crate) fn check_recounted(state: &State) -> Verdict {
     records_refer_soundly(state)?;
-    ring_and_requests_are_whole(state)
+    ring_and_requests_are_sound(state)
 }
 
 fn tables_are_sound(state: &State) -> Verdict {
@@ -58,7 +58,7 @@ fn records_refer_soundly(state: &State) -> Verdict {
     apps_are_sound(state)?;
     trash_is_sound(state)?;
     evictions_are_sound(state)?;
-    holdings_are_whole(state)?;
+    holdings_are_complete(state)?;
     city_can_be_run(state)
 }
 
@@ -79,8 +79,8 @@ pub fn check_sampled(state: &State) -> Verdict {
         + state.tenancy.api_tokens.len()
         + state.tenancy.keypairs.len();
 
-    let lists = state.compute.flavors.len() + state.tenancy.departments.len() + state.join_tokens.len();
-    let records = machines + tenancy + lists;
+    let others = state.compute.flavors.len() + state.tenancy.departments.len() + state.join_tokens.len();
+    let records = machines + tenancy + others;
     if records <= RARE_CHECK_RECORDS_MAX && state.index.is_multiple_of(RARE_CHECK_EVERY) {
         return check(state);
     }
@@ -93,28 +93,27 @@ pub fn check_sampled(state: &State) -> Verdict {
     let from = NodeId(state.index.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let node =
         state.nodes.range(from..).next().or_else(|| state.nodes.get_min().map(|(id, node)| (id, node)));
-    let Some((node, _)) = node else { return Ok(()) };
+    let Some((&node, _)) = node else { return Ok(()) };
 
-    let placed = state.units_on(*node).map(|unit| match unit {
+    let kept = state.derived.allocated.get(&node).copied().unwrap_or_default();
+    equal(&format!("allocated on node {node}"), &kept, &recount_allocated(state, node))?;
+    state.vms_on(node).try_for_each(|vm| placement_is_sound(state, vm))
+}
+
+/// The sum of what is placed on a node, awaits removal from it, or is migrating to it.
+fn recount_allocated(state: &State, node: NodeId) -> Resources {
+    let placed = state.units_on(node).map(|unit| match unit {
         Unit::Vm(vm) => state.compute.vms.get(&vm).map(|vm| state.takes(vm)).unwrap_or_default(),
         Unit::Replica(volume) => {
             state.spec_of::<Volume>(volume).map(derived::takes_of_replica).unwrap_or_default()
         }
-        Unit::Head(_) => scp_model::Resources::default(),
+        Unit::Head(_) => Resources::default(),
         Unit::Member(database) => state.takes_of_member(database),
         Unit::Instance(key) => state.instance(key).map(|instance| instance.takes).unwrap_or_default(),
     });
-
-    let sum = placed.chain(state.evictions_on(*node).map(|eviction| eviction.takes));
-    let sum = sum.chain(state.arrivals_on(*node).map(|(_, migration)| migration.takes));
-    let sum = sum.fold(Default::default(), scp_model::Resources::plus);
-    equal(
-        &format!("allocated on node {node}"),
-        &state.derived.allocated.get(node).copied().unwrap_or_default(),
-        &sum,
-    )?;
-
-    state.vms_on(*node).try_for_each(|vm| placement_is_sound(state, vm))
+    let evicted = state.evictions_on(node).map(|eviction| eviction.takes);
+    let arriving = state.arrivals_on(node).map(|(_, migration)| migration.takes);
+    placed.chain(evicted).chain(arriving).fold(Resources::default(), Resources::plus)
 }
 
 fn ensure(holds: bool, otherwise: impl FnOnce() -> String) -> Verdict {
@@ -176,8 +175,8 @@ fn references_lead_somewhere(state: &State) -> Verdict {
     }
 
     for resource in state.resources.values() {
-        if let Some(project) =
-            resource.project.filter(|project| !state.tenancy.projects.contains_key(project))
+        if let Some(project) = resource.project
+            && !state.tenancy.projects.contains_key(&project)
         {
             return Err(format!("{} is of project {project}, which does not exist", resource.key()));
         }
@@ -282,8 +281,8 @@ fn volumes_are_sound(state: &State) -> Verdict {
 
     for (id, status) in &state.storage.volumes {
         let VolumeStatus { replicas, head, epoch, revision, contents, .. } = status;
-        let nodes = replicas.keys().chain(head.iter().map(|head| &head.node));
-        ensure(nodes.into_iter().all(|node| state.nodes.contains_key(node)), || {
+        let mut nodes = replicas.keys().chain(head.iter().map(|head| &head.node));
+        ensure(nodes.all(|node| state.nodes.contains_key(node)), || {
             format!("volume {id} is on a node that is not there")
         })?;
 
@@ -322,14 +321,16 @@ fn volumes_are_sound(state: &State) -> Verdict {
         });
         ensure(stray.is_none(), || format!("volume {id} is on a disk that is not there: {stray:?}"))?;
 
-        for unit in [Unit::Replica(*id), Unit::Head(*id)] {
-            let mut twice =
-                state.evictions_of(unit).filter(|eviction| state.grant(unit, eviction.node).is_some());
-            ensure(twice.next().is_none(), || format!("{unit} is placed where it is evicted"))?;
-        }
+        is_not_placed_where_evicted(state, Unit::Replica(*id))?;
+        is_not_placed_where_evicted(state, Unit::Head(*id))?;
     }
 
     Ok(())
+}
+
+fn is_not_placed_where_evicted(state: &State, unit: Unit) -> Verdict {
+    let is_both = state.evictions_of(unit).any(|eviction| state.grant(unit, eviction.node).is_some());
+    ensure(!is_both, || format!("{unit} is placed where it is evicted"))
 }
 
 fn disks_are_sound(state: &State) -> Verdict {
@@ -345,8 +346,8 @@ fn databases_are_sound(state: &State) -> Verdict {
     ensure(known.eq(state.storage.databases.keys()), || "databases and where they are do not match".into())?;
 
     for (id, status) in &state.storage.databases {
-        let nodes = status.members.keys().chain(&status.primary);
-        ensure(nodes.into_iter().all(|node| state.nodes.contains_key(node)), || {
+        let mut nodes = status.members.keys().chain(&status.primary);
+        ensure(nodes.all(|node| state.nodes.contains_key(node)), || {
             format!("database {id} is on a node that is not there")
         })?;
 
@@ -362,10 +363,7 @@ fn databases_are_sound(state: &State) -> Verdict {
             ensure(status.former.is_none(), || format!("database {id} has a primary and chooses one"))?;
         }
 
-        let unit = Unit::Member(*id);
-        let mut twice =
-            state.evictions_of(unit).filter(|eviction| state.grant(unit, eviction.node).is_some());
-        ensure(twice.next().is_none(), || format!("{unit} is placed where it is evicted"))?;
+        is_not_placed_where_evicted(state, Unit::Member(*id))?;
     }
 
     let engines = state.storage.engines.keys().all(|node| state.nodes.contains_key(node));
@@ -420,7 +418,7 @@ fn trash_is_sound(state: &State) -> Verdict {
     ensure(unused.is_none(), || format!("a deleted image is kept for nothing: {unused:?}"))
 }
 
-fn holdings_are_whole(state: &State) -> Verdict {
+fn holdings_are_complete(state: &State) -> Verdict {
     let rules =
         state.residency.projects.keys().find(|project| !state.tenancy.projects.contains_key(*project));
     ensure(rules.is_none(), || format!("there are data rules of project {rules:?}, which is not there"))?;
@@ -440,10 +438,11 @@ fn holdings_are_whole(state: &State) -> Verdict {
     let seats = state.derived.seats.iter().copied().chain(state.evictions.keys().copied());
     let units = seats.map(|(node, unit)| (node, Holding::Unit(unit)));
 
-    let images = state.compute.images.values().flat_map(|image| {
-        let there = image.replicas.keys();
-        there.map(|node| (*node, Holding::Image(image.id)))
-    });
+    let images = state
+        .compute
+        .images
+        .values()
+        .flat_map(|image| image.replicas.keys().map(|node| (*node, Holding::Image(image.id))));
     let logs = state.nodes.keys().map(|node| (*node, Holding::Log));
     let missing = units.chain(images).chain(logs).find(|key| !state.residency.holdings.contains_key(key));
     ensure(missing.is_none(), || format!("{missing:?} is not listed as held"))
@@ -454,8 +453,8 @@ fn evictions_are_sound(state: &State) -> Verdict {
         // An undo can grant a head by deleting a VM, and end it by deleting the volume. No other head may then share its epoch.
         let has_no_head = |id| state.storage.volumes.get(&id).is_none_or(|volume| volume.head.is_none());
         let is_transient = matches!(eviction.unit, Unit::Head(id) if has_no_head(id));
-        let past = eviction.epoch.0 < state.index || eviction.epoch.0 == state.index && is_transient;
-        ensure(past, || format!("eviction of {} has an epoch of the future", eviction.unit))
+        let is_past = eviction.epoch.0 < state.index || (eviction.epoch.0 == state.index && is_transient);
+        ensure(is_past, || format!("eviction of {} has an epoch of the future", eviction.unit))
     })
 }
 
@@ -475,7 +474,7 @@ fn city_can_be_run(state: &State) -> Verdict {
     ensure(behind.is_none(), || "a node that is up is below the level".into())
 }
 
-fn ring_and_requests_are_whole(state: &State) -> Verdict {
+fn ring_and_requests_are_sound(state: &State) -> Verdict {
     ensure(state.events.len() <= limits::EVENTS_MAX, || "the watch ring is over its bound".into())?;
     let first = state.next_event.checked_sub(state.events.len() as u64);
     let first = first.ok_or("the watch ring has events of the future")?;

@@ -48,18 +48,18 @@ impl State {
         let stored = [Kind::Volume, Kind::Database, Kind::BackupSchedule]
             .into_iter()
             .flat_map(|kind| self.resources_and_trash_of(kind));
-        let projects =
+        let of_stored =
             stored.filter(|resource| is_encrypted(resource)).filter_map(|resource| resource.project);
 
         // An iSCSI export also needs its project's key, from which its password is derived.
-        let projects =
-            projects.chain(self.resources_of(Kind::IscsiExport).filter_map(|export| export.project));
-        let with_firmware = self
-            .compute
-            .vms
-            .values()
-            .filter(|vm| vm.control.stores.tpm.is_encrypted || self.key_of_variables(vm).is_some());
-        let projects = projects.chain(with_firmware.map(|vm| vm.spec.project));
+        let of_exports = self.resources_of(Kind::IscsiExport).filter_map(|export| export.project);
+
+        let has_encrypted_firmware =
+            |vm: &Vm| vm.control.stores.tpm.is_encrypted || self.key_of_variables(vm).is_some();
+        let of_vms =
+            self.compute.vms.values().filter(|vm| has_encrypted_firmware(vm)).map(|vm| vm.spec.project);
+
+        let projects = of_stored.chain(of_exports).chain(of_vms);
         projects.filter(|project| !self.keys.projects.contains_key(project)).collect()
     }
 
@@ -98,11 +98,10 @@ impl State {
 
     /// Whether too few members would hold a share of the city's secret without this node.
     pub fn needs_share_of(&self, node: NodeId) -> bool {
-        self.keys.dealing.as_ref().is_some_and(|dealing| {
-            let others =
-                dealing.holders.keys().filter(|holder| **holder != node && self.nodes.contains_key(*holder));
-            dealing.holders.contains_key(&node) && others.count() < usize::from(dealing.threshold)
-        })
+        let Some(dealing) = self.keys.dealing.as_ref() else { return false };
+        let others =
+            dealing.holders.keys().filter(|holder| **holder != node && self.nodes.contains_key(*holder));
+        dealing.holders.contains_key(&node) && others.count() < usize::from(dealing.threshold)
     }
 
     /// Checks that the city can encrypt new data.

@@ -68,15 +68,19 @@ impl State {
         let image = self.compute.images.get(&id).filter(|image| !image.is_built_root())?;
         let is_public = image.visibility == Visibility::Public;
         let class = self.class_of(Subject::Image(id)).or_else(|| is_public.then_some(DataClass::Public));
-        let least = self.compute.origins.get(&id).and_then(|origin| origin.class);
-        Some(Part { project: image.project, class: class.and(class.max(least)) })
+        let class_at_origin = self.compute.origins.get(&id).and_then(|origin| origin.class);
+
+        // `None` already stands for the project's most sensitive class, so the origin cannot raise it.
+        let class = if class.is_some() { class.max(class_at_origin) } else { None };
+        Some(Part { project: image.project, class })
     }
 
     /// The owners and classes of a volume's data, whether or not the volume exists yet.
     pub(crate) fn volume_parts(&self, project: ProjectId, id: ResourceId, volume: &Volume) -> Vec<Part> {
-        let own = self.class_of(Subject::Resource(ResourceKey { kind: Kind::Volume, id }));
-        let deleted = || Some(self.resources.get(&ResourceKey { kind: Kind::Volume, id })?.deleted_vm()?.id);
-        let vm = if volume.is_root { volume.vm.or_else(deleted) } else { None };
+        let key = ResourceKey { kind: Kind::Volume, id };
+        let own = self.class_of(Subject::Resource(key));
+        let deleted_vm = || Some(self.resources.get(&key)?.deleted_vm()?.id);
+        let vm = if volume.is_root { volume.vm.or_else(deleted_vm) } else { None };
         let of_vm = vm.and_then(|vm| self.class_of(Subject::Vm(vm)));
         let part = Part { project, class: own.or(of_vm) };
         std::iter::once(part).chain(volume.image.and_then(|image| self.image_part(image))).collect()
@@ -228,21 +232,21 @@ impl State {
         let mut found = Vec::new();
         for (node, location) in self.locations_with_limits(now) {
             for (holding, held) in self.holdings_on(node) {
-                let forbidden = self.forbids_held(holding, held, location, now);
+                let forbidden = self.forbids_parts(&self.parts_or_remains(holding, held), location, now);
                 found.extend(forbidden.map(|forbidden| Misplaced { node, holding, forbidden }));
             }
         }
         found
     }
 
-    /// Why a holding may not be at a location. The remains of a deleted object count as its project's most
-    /// sensitive data.
-    fn forbids_held(&self, holding: Holding, held: &Held, at: Location, now: Timestamp) -> Option<Forbidden> {
+    /// The owners of a holding's data. The remains of a deleted object count as its project's most sensitive
+    /// data.
+    fn parts_or_remains(&self, holding: Holding, held: &Held) -> Vec<Part> {
         let mut parts = self.parts_of(holding);
         if parts.is_empty() {
             parts.extend(held.project.map(|project| Part { project, class: None }));
         }
-        self.forbids_parts(&parts, at, now)
+        parts
     }
 
     /// The nodes whose location some project's policy forbids for some of its data. Usually there are none,
@@ -267,17 +271,12 @@ impl State {
     /// The project's holdings that would be misplaced under these rules.
     pub(crate) fn broken_by(&self, project: ProjectId, rules: &DataRules) -> Vec<Misplaced> {
         let mut found = Vec::new();
-        for ((node, holding), held) in &self.residency.holdings {
-            let mut parts = self.parts_of(*holding);
-            if parts.is_empty() {
-                parts.extend(held.project.map(|project| Part { project, class: None }));
-            }
+        for (&(node, holding), held) in &self.residency.holdings {
+            let parts = self.parts_or_remains(holding, held);
+            let Some(at) = self.nodes.get(&node).map(|node| self.location(node)) else { continue };
 
-            let Some(at) = self.nodes.get(node).map(|node| self.location(node)) else { continue };
-            let own = parts.into_iter().filter(|part| part.project == project);
-            let forbidden = own.filter_map(|part| self.breaks(rules, part.class, at, self.time)).next();
-            let node = *node;
-            let holding = *holding;
+            let mut own = parts.into_iter().filter(|part| part.project == project);
+            let forbidden = own.find_map(|part| self.breaks(rules, part.class, at, self.time));
             found.extend(forbidden.map(|forbidden| Misplaced { node, holding, forbidden }));
         }
         found
@@ -294,20 +293,24 @@ impl State {
     /// Adequacy decisions that expire soon, each with the data that has to move by then.
     pub fn ending_soon(&self, now: Timestamp) -> Vec<(Location, Vec<Misplaced>)> {
         let locations: BTreeSet<Location> = self.nodes.values().map(|node| self.location(node)).collect();
-        let ending = locations.into_iter().filter_map(|at| match at.basis {
-            LegalBasis::Adequacy { ends: Some(day) } => Some((at, day.begins())),
-            LegalBasis::Eea | LegalBasis::Adequacy { ends: None } | LegalBasis::None => None,
-        });
 
-        let ending = ending.filter(|(_, ends)| *ends > now && ends.since_ms(now) <= WARNING_MS);
-        let is_there = |at: Location, misplaced: &Misplaced| {
-            self.nodes.get(&misplaced.node).is_some_and(|node| self.location(node) == at)
-        };
-        let affected = ending.map(|(at, ends)| {
-            let then = self.misplaced(ends).into_iter().filter(|misplaced| is_there(at, misplaced));
-            (at, then.collect::<Vec<_>>())
-        });
-        affected.filter(|(_, affected)| !affected.is_empty()).collect()
+        let mut ending = Vec::new();
+        for location in locations {
+            let LegalBasis::Adequacy { ends: Some(day) } = location.basis else { continue };
+            let ends_at = day.begins();
+            if ends_at <= now || ends_at.since_ms(now) > WARNING_MS {
+                continue;
+            }
+
+            let mut affected = self.misplaced(ends_at);
+            affected.retain(|misplaced| {
+                self.nodes.get(&misplaced.node).is_some_and(|node| self.location(node) == location)
+            });
+            if !affected.is_empty() {
+                ending.push((location, affected));
+            }
+        }
+        ending
     }
 }
 
@@ -407,17 +410,19 @@ impl State {
         // Merge successive instances of an application into one entry, or a cron job would push all other
         // history out.
         if let Holding::Unit(unit @ Unit::Instance(_)) = holding {
-            let past = &mut self.residency.past_holdings;
+            let history = &mut self.residency.past_holdings;
             let mut recent =
-                past.iter().rev().take_while(|holding| until.since_ms(holding.until) <= INSTANCES_JOINED_MS);
-            let back = recent.position(|holding| {
-                matches!(holding.holding, Holding::Unit(other) if other.subject() == unit.subject())
-                    && (holding.node, &holding.location) == (node, &location)
-                    && Held { since: held.since, ..holding.held.clone() } == held
+                history.iter().rev().take_while(|past| until.since_ms(past.until) <= INSTANCES_JOINED_MS);
+            let from_end = recent.position(|past| {
+                matches!(past.holding, Holding::Unit(other) if other.subject() == unit.subject())
+                    && past.node == node
+                    && past.location == location
+                    && Held { since: held.since, ..past.held.clone() } == held
             });
 
-            if let Some(at) = back.map(|back| past.len() - 1 - back) {
-                held.since = held.since.min(past.remove(at).held.since);
+            if let Some(from_end) = from_end {
+                let at = history.len() - 1 - from_end;
+                held.since = held.since.min(history.remove(at).held.since);
             }
         }
 
@@ -438,12 +443,12 @@ impl State {
 
     /// Records that the server has moved to another location, with all its holdings.
     pub(crate) fn relocate(&mut self, node: NodeId, change: impl FnOnce(&mut Self)) {
-        let holdings: Vec<Holding> = self.holdings_on(node).map(|(holding, _)| holding).collect();
-        let entries = holdings
-            .iter()
-            .filter_map(|holding| Some((*holding, self.residency.holdings.get(&(node, *holding))?.clone())));
-        let entries: Vec<(Holding, Held)> = entries.collect();
-        holdings.into_iter().for_each(|holding| self.end_holding(holding, node));
+        let entries: Vec<(Holding, Held)> =
+            self.holdings_on(node).map(|(holding, held)| (holding, held.clone())).collect();
+        for (holding, _) in &entries {
+            self.end_holding(*holding, node);
+        }
+
         change(self);
         self.relocate_outside(node);
 
@@ -472,6 +477,8 @@ impl State {
             .values()
             .map(|eviction| (eviction.node, Holding::Unit(eviction.unit), eviction.since));
         let all: Vec<_> = nodes.chain(vms).chain(images).chain(leaving).collect();
-        all.into_iter().for_each(|(node, holding, since)| self.hold_since(holding, node, since));
+        for (node, holding, since) in all {
+            self.hold_since(holding, node, since);
+        }
     }
 }

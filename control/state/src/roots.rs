@@ -102,12 +102,15 @@ impl State {
     fn root_uses(&self) -> Vec<RootUse<'_>> {
         let mut uses = Vec::new();
         for status in self.apps().map(|app| app.status) {
-            let numbers = status.live.into_iter().chain(status.next);
-            uses.extend(numbers.filter_map(|number| {
-                let Release { template, created_at, .. } = status.releases.get(&number)?;
+            for number in status.live.into_iter().chain(status.next) {
+                let Some(Release { template, created_at, .. }) = status.releases.get(&number) else {
+                    continue;
+                };
                 let program = &template.program;
-                Some(RootUse { root: program.root_spec()?, program: Some(program), since: *created_at })
-            }));
+                if let Some(root) = program.root_spec() {
+                    uses.push(RootUse { root, program: Some(program), since: *created_at });
+                }
+            }
         }
 
         for resource in self.resources_and_trash_of(Kind::Database) {
@@ -118,14 +121,14 @@ impl State {
             let is_retained = |until: Timestamp| self.time.since_ms(until) < BACKUP_RETENTION_MS;
             let periods =
                 database.periods().into_iter().filter(|(_, period)| period.until.is_none_or(is_retained));
-            let versions = periods.map(|(version, _)| (version, resource.created_at));
-            uses.extend(
-                versions.chain(upgrade.map(|upgrade| (upgrade.to.as_str(), upgrade.since))).filter_map(
-                    |(version, since)| {
-                        Some(RootUse { root: database.engine.recipe(version)?.into(), program: None, since })
-                    },
-                ),
-            );
+            let retained = periods.map(|(version, _)| (version, resource.created_at));
+            let upcoming = upgrade.map(|upgrade| (upgrade.to.as_str(), upgrade.since));
+
+            for (version, since) in retained.chain(upcoming) {
+                if let Some(recipe) = database.engine.recipe(version) {
+                    uses.push(RootUse { root: recipe.into(), program: None, since });
+                }
+            }
         }
         uses
     }
@@ -145,13 +148,13 @@ impl State {
             return false;
         }
 
-        let lacks_it = |node: &Node| match used.program {
+        let lacks_root = |node: &Node| match used.program {
             Some(program) => !node.app_support.serves(program),
             None => self.storage.engines.contains_key(&node.id) && !self.node_has(node, recipe),
         };
         self.apps.roots.get(&used.root).is_some_and(|root| root.revision.is_some())
             || self.settings.update_request(now).is_some()
-            || self.sandbox_nodes().any(lacks_it)
+            || self.sandbox_nodes().any(lacks_root)
     }
 
     /// The root file systems that are in use, and that the city must build or keep up to date.
@@ -191,12 +194,8 @@ impl State {
         let (draining, staying): (Vec<&Node>, Vec<&Node>) = able.partition(|node| node.draining);
         let builders = if staying.is_empty() { draining } else { staying };
 
-        let failures = self
-            .apps
-            .roots
-            .get(root)
-            .and_then(|root| root.failure.as_ref())
-            .map_or(0, |failure| failure.count);
+        let failure = self.apps.roots.get(root).and_then(|root| root.failure.as_ref());
+        let failures = failure.map_or(0, |failure| failure.count);
         builders.get((failures as usize).checked_rem(builders.len())?).copied()
     }
 
@@ -218,8 +217,11 @@ impl State {
     /// The root file system that the city has yet to build before any node can start the application's next release.
     pub fn awaited_root(&self, app: AppRecord<'_>) -> Option<RootSpec> {
         let program = &app.status.releases.get(&app.status.next?)?.template.program;
-        let root =
-            program.root_spec().filter(|spec| spec.recipe().is_some() && self.level >= Level::FOURTH)?;
+        let root = program.root_spec()?;
+        if root.recipe().is_none() || self.level < Level::FOURTH {
+            return None;
+        }
+
         let home = app.spec.template.local_share().and_then(|share| self.server_of(share));
         let mut nodes = self.nodes_up().filter(|node| home.is_none_or(|home| home == node.id));
         let serves = |node: &Node| node.app_support.serves(program);
@@ -297,11 +299,11 @@ impl State {
             Recipe::named(name).is_some_and(|recipe| matches!(recipe.software, Software::Engine(_)))
         };
         let mut added = self.app_settings().roots.iter();
-        added.any(|(name, root)| root.archive == archive && is_engine(name.as_str()))
-            || self
-                .apps
-                .roots
-                .values()
-                .any(|root| root.revision.is_some_and(|revision| revision.archive == archive))
+        if added.any(|(name, root)| root.archive == archive && is_engine(name.as_str())) {
+            return true;
+        }
+
+        let mut built = self.apps.roots.values().filter_map(|root| root.revision);
+        built.any(|revision| revision.archive == archive)
     }
 }

@@ -50,11 +50,12 @@ impl State {
     /// Whether a deleted object's id is still in use: the object is in the trash, or its purged volume is
     /// retained because it holds snapshots.
     pub(crate) fn is_id_kept(&self, subject: Subject) -> bool {
-        let volume =
-            if let Subject::Vm(vm) = subject { Unit::Replica(root_volume_id(vm)).subject() } else { subject };
         if self.trashed(subject).is_some() {
             return true;
         }
+
+        let volume =
+            if let Subject::Vm(vm) = subject { Unit::Replica(root_volume_id(vm)).subject() } else { subject };
         let Subject::Resource(key) = volume else { return false };
         self.resources.get(&key).is_some_and(|resource| resource.is_purged())
     }
@@ -156,9 +157,10 @@ impl State {
     /// The resources that each member of a database uses on its node.
     pub fn takes_of_member(&self, id: ResourceId) -> Resources {
         let all = self.spec_of::<Database>(id).map(|database| database.resources).unwrap_or_default();
-        match self.storage.databases.get(&id).is_some_and(|status| status.is_dormant) {
-            true => Resources { disk_mib: all.disk_mib, ..Resources::default() },
-            false => self.without_shared_vcpus(all, 1),
+        if self.storage.databases.get(&id).is_some_and(|status| status.is_dormant) {
+            Resources { disk_mib: all.disk_mib, ..Resources::default() }
+        } else {
+            self.without_shared_vcpus(all, 1)
         }
     }
 
@@ -206,7 +208,7 @@ impl State {
             Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => {
                 let Some((volume, status)) = self.volume_with_status(id) else { return 0 };
                 let fits = |node: &&Node| {
-                    status.replicas.contains_key(&node.id) && !node.draining
+                    (status.replicas.contains_key(&node.id) && !node.draining)
                         || feasibility::obstacle_of_replica(self, id, volume, node, Room::of(self, node))
                             .is_none()
                 };
@@ -218,7 +220,7 @@ impl State {
                     let room = Room::of(self, node);
                     let needs = self.member_needs(database.resources, Some(node.id));
                     // A new database may still wait for its engine, so only the capacity counts.
-                    status.members.contains_key(&node.id) && !node.draining
+                    (status.members.contains_key(&node.id) && !node.draining)
                         || feasibility::refusal(node).or_else(|| feasibility::shortage(needs, room)).is_none()
                 };
                 nodes.filter(fits).take(database.members.into()).count()

@@ -25,9 +25,8 @@ impl State {
     /// The volume that is reverted to a snapshot taken of `source`: that volume itself, or the one that has
     /// replaced it in the VM.
     pub fn volume_to_revert(&self, vm: VmId, source: &SourceVolume) -> Option<(&Resource, &Volume)> {
-        let replaces = |(resource, volume): &(&Resource, &Volume)| match source.is_root {
-            true => volume.is_root,
-            false => !volume.is_root && resource.name == source.name,
+        let replaces = |(resource, volume): &(&Resource, &Volume)| {
+            if source.is_root { volume.is_root } else { !volume.is_root && resource.name == source.name }
         };
         let same = self.volumes_of(vm).find(|(resource, _)| resource.id == source.id);
         same.or_else(|| self.volumes_of(vm).find(replaces))

@@ -170,10 +170,8 @@ impl State {
             return Applied { answer: answer.clone(), events: Vec::new(), audit: None };
         }
 
-        self.time = match scp_mutant::on("clock-not-monotonic") {
-            true => proposal.time,
-            false => self.time.max(proposal.time),
-        };
+        self.time =
+            if scp_mutant::on("clock-not-monotonic") { proposal.time } else { self.time.max(proposal.time) };
 
         let note = AuditNote::before(self, proposal);
         let level = self.level;

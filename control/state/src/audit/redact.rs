@@ -278,9 +278,10 @@ impl Digester {
 
     /// Redacts a URL. From level 4 on, its destination stays readable.
     fn url(self, url: &mut String) {
-        match self.level >= Level::FOURTH {
-            true => *url = format!("{} {}", without_login(url), self.short(url.as_bytes())),
-            false => self.text(url),
+        if self.level >= Level::FOURTH {
+            *url = format!("{} {}", without_login(url), self.short(url.as_bytes()))
+        } else {
+            self.text(url)
         }
     }
 

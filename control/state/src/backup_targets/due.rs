@@ -72,8 +72,9 @@ impl Plan<'_> {
         let created_at = state.creation_time(item);
         let has_missed = |turn: Timestamp| status.turn < turn && created_at <= turn;
 
-        let mut births = backup.objects().map(|object| state.creation_time(object.subject));
-        let has_new_object = births.any(|at| status.saved_at < Some(at) && now.since_ms(at) >= SETTLE_MS)
+        let mut creation_times = backup.objects().map(|object| state.creation_time(object.subject));
+        let has_new_object = creation_times
+            .any(|at| status.saved_at < Some(at) && now.since_ms(at) >= SETTLE_MS)
             && !state.is_untouched(item);
         let is_pending = has_missed(turn)
             || match &status.failure {
@@ -156,21 +157,19 @@ impl Plan<'_> {
         let pending =
             others.iter().filter(|other| other.is_pending && other.has_worker).map(|other| &other.status);
         let awaited = pending.filter(|status| status.turn < turn || status.failure.is_none());
-        if let Some(completed) =
-            awaited.map(|status| if status.turn < turn { status.turn } else { Timestamp(0) }).min()
-        {
-            let SavedStatus { turn: own, saved_at, failure, .. } = &city.status;
-            let due_at =
-                saved_at.map_or(self.target.added_at, |at| at.plus_ms(self.target.settings.every_ms()));
-            let is_late = self.now.since_ms(due_at) > CITY_DELAY_MS
-                && failure.as_ref().is_none_or(|failure| failure.may_retry(self.now));
+        let turns = awaited.map(|status| if status.turn < turn { status.turn } else { Timestamp(0) });
+        let Some(completed_turn) = turns.min() else { return Some(city) };
 
-            city.ticket = if *own < completed || is_late || has_new_key {
-                city.ticket.map(|ticket| BackupTicket { turn: completed, ..ticket })
-            } else {
-                None
-            };
-        }
+        let SavedStatus { turn: own_turn, saved_at, failure, .. } = &city.status;
+        let due_at = saved_at.map_or(self.target.added_at, |at| at.plus_ms(self.target.settings.every_ms()));
+        let is_late = self.now.since_ms(due_at) > CITY_DELAY_MS
+            && failure.as_ref().is_none_or(|failure| failure.may_retry(self.now));
+
+        city.ticket = if *own_turn < completed_turn || is_late || has_new_key {
+            city.ticket.map(|ticket| BackupTicket { turn: completed_turn, ..ticket })
+        } else {
+            None
+        };
         Some(city)
     }
 }
@@ -207,8 +206,7 @@ impl State {
     }
 
     fn backup_plan(&self, key: &RepositoryKey, now: Timestamp) -> Option<Plan<'_>> {
-        let is_open = self.sending_hold(key, now).is_none();
-        if !is_open {
+        if self.sending_hold(key, now).is_some() {
             return None;
         }
 
@@ -238,11 +236,10 @@ impl State {
     pub fn backups_due_in(&self, key: &RepositoryKey, now: Timestamp) -> Vec<DueItem> {
         let standings = match key.project {
             Some(_) => self.project_standings(key, now),
-            None => Vec::from_iter(
-                self.backup_standings(&key.target, now)
-                    .pop()
-                    .filter(|standing| standing.item == Subject::City),
-            ),
+            None => {
+                let last = self.backup_standings(&key.target, now).pop();
+                last.into_iter().filter(|standing| standing.item == Subject::City).collect()
+            }
         };
 
         standings
@@ -288,7 +285,7 @@ impl State {
             let may_exist = self.creation_time(key.owner()) <= target.added_at
                 && self.bars_from_target(key, now).is_none();
             let is_on_hold = self.backup_hold(&key.target).is_some()
-                || may_exist && self.old_key_hold(&key.target).is_some();
+                || (may_exist && self.old_key_hold(&key.target).is_some());
             return if is_on_hold { vec![RepositoryTask::Index] } else { Vec::new() };
         };
 
@@ -307,22 +304,25 @@ impl State {
 
         let has_backups = is_writable && !repository.catalog.is_empty();
         let is_locked = matches!(target.access.protection, TargetProtection::Locked { .. });
-        let tasks = [
-            (RepositoryTask::Index, if self.awaits_revival(key) { 0 } else { DAY_MS }, true),
-            (RepositoryTask::ExtendLocks, DAY_MS, has_backups && is_locked && key.project.is_none()),
-            (RepositoryTask::Check, DAY_MS, has_backups && self.deletion_hold(&key.target).is_none()),
-            (
-                RepositoryTask::Prune,
-                WEEK_MS,
-                has_backups && repository.expired.is_empty() && self.may_expire(key),
-            ),
-        ];
+        let index_every_ms = if self.awaits_revival(key) { 0 } else { DAY_MS };
+        let extends_locks = has_backups && is_locked && key.project.is_none();
+        let may_check = has_backups && self.deletion_hold(&key.target).is_none();
+        let may_prune = has_backups && repository.expired.is_empty() && self.may_expire(key);
 
+        let mut tasks = Vec::new();
+        if is_due(RepositoryTask::Index, index_every_ms) {
+            tasks.push(RepositoryTask::Index);
+        }
+        if extends_locks && is_due(RepositoryTask::ExtendLocks, DAY_MS) {
+            tasks.push(RepositoryTask::ExtendLocks);
+        }
+        if may_check && is_due(RepositoryTask::Check, DAY_MS) {
+            tasks.push(RepositoryTask::Check);
+        }
+        if may_prune && is_due(RepositoryTask::Prune, WEEK_MS) {
+            tasks.push(RepositoryTask::Prune);
+        }
         tasks
-            .into_iter()
-            .filter(|(task, every_ms, applies)| *applies && is_due(*task, *every_ms))
-            .map(|(task, ..)| task)
-            .collect()
     }
 
     /// Whether a repository still has data that was forgotten, erased or has expired.

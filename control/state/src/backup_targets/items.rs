@@ -123,16 +123,15 @@ impl State {
 
     /// A project's applications, VMs, databases, shares, and volumes without a VM.
     pub fn backup_services(&self, project: ProjectId) -> Vec<SavedObject> {
-        let kinds = [Kind::App, Kind::Database, Kind::Volume].into_iter();
-        let resources = kinds
+        let resources = [Kind::App, Kind::Database, Kind::Volume]
+            .into_iter()
             .flat_map(|kind| self.resources_in(project, kind))
-            .map(|resource| Subject::Resource(resource.key()));
-        let resources =
-            resources.filter(|subject| !matches!(self.backup_item_of(*subject), Some(Subject::Vm(_))));
-        let all = resources.chain(self.vms_of(project).map(|vm| Subject::Vm(vm.id)));
-        all.filter(|subject| !self.is_unfinished(*subject))
-            .filter_map(|subject| self.saved_object(subject))
-            .collect()
+            .map(|resource| Subject::Resource(resource.key()))
+            .filter(|subject| !matches!(self.backup_item_of(*subject), Some(Subject::Vm(_))));
+        let vms = self.vms_of(project).map(|vm| Subject::Vm(vm.id));
+
+        let finished = resources.chain(vms).filter(|subject| !self.is_unfinished(*subject));
+        finished.filter_map(|subject| self.saved_object(subject)).collect()
     }
 
     /// The items that can be saved, in the order of a run: applications' files, other shares, databases, VMs, volumes, the project.
@@ -145,7 +144,8 @@ impl State {
                 && !stores.iter().any(|store| self.awaits_restore(*store))
         });
 
-        let own = Some(Subject::Project(project)).filter(|subject| !self.is_unfinished(*subject));
+        let project_item = Subject::Project(project);
+        let own = if self.is_unfinished(project_item) { None } else { Some(project_item) };
         let mut items: Vec<_> =
             stored.chain(own).filter_map(|subject| self.describe_backup(subject, self.time)).collect();
         items.sort_by_key(|backup| (backup.item.kind, backup.parts.is_empty()));
@@ -155,17 +155,19 @@ impl State {
     /// The items and images that a run skips, because their data is lost or is being restored.
     pub fn skipped_by_backups(&self, target: &Name, now: Timestamp) -> Vec<Subject> {
         let mut skipped = Vec::new();
-        for key in self
-            .repositories_of(target)
-            .iter()
-            .filter(|repository| self.bars_from_target(repository, now).is_none())
-        {
-            let services = key.project.into_iter().flat_map(|project| self.backup_services(project));
-            let items =
-                services.filter(|service| service.kind != SavedKind::App).map(|service| service.subject);
-            skipped.extend(
-                items.filter(|item| self.stores_of(*item).iter().any(|store| self.awaits_restore(*store))),
-            );
+        for key in self.repositories_of(target) {
+            if self.bars_from_target(&key, now).is_some() {
+                continue;
+            }
+
+            let services = key.project.map(|project| self.backup_services(project)).unwrap_or_default();
+            for service in services {
+                if service.kind != SavedKind::App
+                    && self.stores_of(service.subject).iter().any(|store| self.awaits_restore(*store))
+                {
+                    skipped.push(service.subject);
+                }
+            }
             skipped.extend(self.lost_images(key.project).map(|image| Subject::Image(image.id)));
         }
         skipped

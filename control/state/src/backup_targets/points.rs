@@ -106,23 +106,31 @@ impl<'a> BackupHistory<'a> {
     /// If `to` is `None`, the search excludes what a rebuild to an earlier time has discarded, and prefers
     /// backups that a wrong clock has not put into the future.
     pub fn point(&self, subject: Subject, to: Option<Timestamp>) -> Option<RestorePoint<'a>> {
-        let last_until = |end: Timestamp| {
-            let limited = self.entries(subject).iter().map(|entry| {
-                let chosen = self
-                    .state
-                    .backups
-                    .lineage
-                    .ancestor(entry.backup.city)
-                    .and_then(|ancestor| ancestor.restored_to);
-                (*entry, to.or(chosen).unwrap_or(end))
-            });
+        let plausible_end = self.state.time.plus_ms(HOUR_MS);
+        self.last_point(subject, to, plausible_end)
+            .or_else(|| self.last_point(subject, to, Timestamp(u64::MAX)))
+    }
 
-            let mut candidates: Vec<_> =
-                limited.filter(|(entry, to)| entry.backup.earliest() <= *to).collect();
-            candidates.sort_by_key(|(entry, to)| entry.backup.at.min(*to));
-            candidates.into_iter().rev().find_map(|(entry, to)| self.point_in(entry, subject, to))
-        };
-        last_until(self.state.time.plus_ms(HOUR_MS)).or_else(|| last_until(Timestamp(u64::MAX)))
+    /// The last complete point up to `to`. Without `to`, a backup counts up to the time that its city was
+    /// restored to, or else up to `end`.
+    fn last_point(
+        &self,
+        subject: Subject,
+        to: Option<Timestamp>,
+        end: Timestamp,
+    ) -> Option<RestorePoint<'a>> {
+        let mut candidates = Vec::new();
+        for &entry in self.entries(subject) {
+            let ancestor = self.state.backups.lineage.ancestor(entry.backup.city);
+            let restored_to = ancestor.and_then(|ancestor| ancestor.restored_to);
+            let limit = to.or(restored_to).unwrap_or(end);
+            if entry.backup.earliest() <= limit {
+                candidates.push((entry, limit));
+            }
+        }
+
+        candidates.sort_by_key(|(entry, limit)| entry.backup.at.min(*limit));
+        candidates.into_iter().rev().find_map(|(entry, limit)| self.point_in(entry, subject, limit))
     }
 
     /// If a deleted project's newest restore point has no services, returns its last restore point that has
@@ -138,7 +146,8 @@ impl<'a> BackupHistory<'a> {
         let services = self.series.iter().filter(|(subject, _)| **subject != owner);
         let ends = services
             .filter_map(|(subject, all)| deleted_at(subject).or(all.last().map(|entry| entry.backup.at)));
-        self.point(owner, Some(ends.max().filter(|at| *at < newest.at)?))
+        let emptied_at = ends.max()?;
+        if emptied_at < newest.at { self.point(owner, Some(emptied_at)) } else { None }
     }
 
     /// Builds an object's restore point; `None` if a backup that it needs is missing or broken.
@@ -221,13 +230,12 @@ impl State {
 
         let mut series = BTreeMap::<Subject, Vec<&CatalogEntry>>::new();
         for entry in entries {
-            let parts = entry.backup.parts.iter();
-            let parts = parts.filter(|part| {
+            let remembered = entry.backup.parts.iter().filter(|part| {
                 repository.objects.get(&part.subject).is_none_or(|status| !status.is_forgotten)
             });
-            parts
-                .chain([&entry.backup.item])
-                .for_each(|part| series.entry(part.subject).or_default().push(entry));
+            for object in remembered.chain([&entry.backup.item]) {
+                series.entry(object.subject).or_default().push(entry);
+            }
         }
 
         Some(BackupHistory { state: self, key, repository, series })

@@ -64,6 +64,20 @@ enum RecoveryStage {
     OtherVolumes,
 }
 
+impl ChosenBackup {
+    /// Chooses one of a restore point's entries.
+    fn new(point: &RestorePoint<'_>, entry: &CatalogEntry, app: Option<Subject>) -> Self {
+        Self {
+            repository: point.repository.clone(),
+            entry: entry.clone(),
+            at: if entry.backup.chain.is_some() { point.at } else { entry.backup.at },
+            app,
+            later: None,
+            vanished: None,
+        }
+    }
+}
+
 /// The repositories of one project, or of the city.
 struct Sources<'a> {
     state: &'a State,
@@ -75,12 +89,8 @@ struct Sources<'a> {
 
 impl<'a> Sources<'a> {
     fn new(state: &'a State, choice: &'a RecoveryChoice, project: Option<ProjectId>) -> Self {
-        let keys: Vec<_> = state
-            .backups
-            .targets
-            .keys()
-            .map(|target| RepositoryKey { target: target.clone(), project })
-            .collect();
+        let targets = state.backups.targets.keys();
+        let keys: Vec<_> = targets.map(|target| RepositoryKey { target: target.clone(), project }).collect();
         let histories = keys.iter().filter_map(|key| state.backup_history(key)).collect();
         Self { state, choice, project, keys, histories }
     }
@@ -123,28 +133,25 @@ impl<'a> Sources<'a> {
 
     fn choose(&self, subject: Subject) -> Option<ChosenBackup> {
         let to = self.choice.to;
-        let chosen = |point: &RestorePoint<'_>, entry: &CatalogEntry, app: Option<Subject>| ChosenBackup {
-            repository: point.repository.clone(),
-            entry: entry.clone(),
-            at: if entry.backup.chain.is_some() { point.at } else { entry.backup.at },
-            app,
-            later: None,
-            vanished: None,
-        };
-
         if matches!(subject, Subject::Image(_)) {
             // An image never changes, so use its owner's newest backup, whatever restore time was requested.
             let point = self.best(self.keys.first()?.owner(), Some(Timestamp(u64::MAX)))?;
-            return Some(chosen(&point, point.entry, None));
+            return Some(ChosenBackup::new(&point, point.entry, None));
         }
 
         let with_files = self.of_application(subject).and_then(|point| {
             let entry = point.entries().into_iter().find(|entry| entry.backup.item.subject == subject)?;
-            Some(chosen(&point, entry, Some(point.object.subject)))
+            Some(ChosenBackup::new(&point, entry, Some(point.object.subject)))
         });
 
-        let backup =
-            with_files.or_else(|| self.best(subject, to).map(|point| chosen(&point, point.entry, None)))?;
+        let backup = match with_files {
+            Some(backup) => backup,
+            None => {
+                let point = self.best(subject, to)?;
+                ChosenBackup::new(&point, point.entry, None)
+            }
+        };
+
         let later = self.points(subject, to).iter().map(|point| point.at).max().filter(|at| *at > backup.at);
         let history = self.histories.iter().find(|history| *history.key == backup.repository)?;
 
@@ -170,13 +177,16 @@ impl<'a> Sources<'a> {
     /// An unreachable target counts only if it is known to be needed.
     fn unlisted(&self, chosen: Option<&RepositoryKey>) -> Option<&RepositoryKey> {
         let state = self.state;
-        let first = self.choice.from.as_ref().or(state.backups.lineage.recovery.as_ref());
-        let is_settled = chosen.is_some_and(|key| Some(&key.target) == first);
-        self.keys.iter().filter(|key| self.is_selected(key) && !state.is_listed(key)).find(|key| {
+        let preferred = self.choice.from.as_ref().or(state.backups.lineage.recovery.as_ref());
+        let is_settled = chosen.is_some_and(|key| Some(&key.target) == preferred);
+
+        let mut unlisted = self.keys.iter().filter(|key| self.is_selected(key) && !state.is_listed(key));
+        unlisted.find(|key| {
             let may_answer = state.backups.targets[&key.target].reach.is_empty()
                 || state.backup_worker(key, state.time).is_some();
             let is_waived = self.choice.to.is_some() && state.listing_failure(key).is_some();
-            !is_waived && (Some(&key.target) == first || Some(*key) == chosen || (may_answer && !is_settled))
+            let is_needed = Some(&key.target) == preferred || Some(*key) == chosen;
+            !is_waived && (is_needed || (may_answer && !is_settled))
         })
     }
 
@@ -195,18 +205,18 @@ impl<'a> Sources<'a> {
             return RecoverySource::Unlisted(key.clone());
         }
 
-        let unwritten = &self.state.backups.lineage.unwritten;
-        match (chosen, subject) {
-            (Some(backup), _) => RecoverySource::Backup(backup),
-            (None, Subject::Resource(key))
-                if unwritten.contains(&key)
-                    && !self.had_backup(subject)
-                    && self.points(subject, self.choice.to).is_empty() =>
-            {
-                RecoverySource::Empty(key)
-            }
-            (None, _) => RecoverySource::Missing,
+        if let Some(backup) = chosen {
+            return RecoverySource::Backup(backup);
         }
+
+        if let Subject::Resource(key) = subject
+            && self.state.backups.lineage.unwritten.contains(&key)
+            && !self.had_backup(subject)
+            && self.points(subject, self.choice.to).is_empty()
+        {
+            return RecoverySource::Empty(key);
+        }
+        RecoverySource::Missing
     }
 }
 
@@ -318,17 +328,13 @@ impl State {
                 || self.spec_of::<Database>(key.id).is_some_and(|database| database.restored_at.0 > 0)
         };
 
-        let all = self
-            .tenancy
-            .projects
-            .keys()
-            .flat_map(|project| self.backup_services(*project))
-            .map(|service| service.subject);
-        all.filter(|subject| {
-            Some(self.creation_time(*subject)) <= rebuilt_at
-                || self.stores_of(*subject).iter().any(is_restored)
-        })
-        .collect()
+        let is_recovered = |service: &Subject| {
+            Some(self.creation_time(*service)) <= rebuilt_at
+                || self.stores_of(*service).iter().any(is_restored)
+        };
+
+        let services = self.tenancy.projects.keys().flat_map(|project| self.backup_services(*project));
+        services.map(|service| service.subject).filter(is_recovered).collect()
     }
 
     /// Whether a service cannot run before something is restored.

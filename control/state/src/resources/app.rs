@@ -139,21 +139,19 @@ fn publication(state: &State, draft: &Draft<'_>, asked: &Publication) -> Result<
     }
 
     let name = state.name_of(Subject::Resource(ResourceKey { kind: Kind::App, id: draft.id }));
-    match state.catalog().any(|(other, _)| other.id != draft.id && Some(&other.name) == name) {
-        true => Err(invalid("name", "is in the catalog already, from another project: scpctl app catalog")),
-        false => Ok(()),
+    if state.catalog().any(|(other, _)| other.id != draft.id && Some(&other.name) == name) {
+        Err(invalid("name", "is in the catalog already, from another project: scpctl app catalog"))
+    } else {
+        Ok(())
     }
 }
 
 fn uploaded(state: &State, project: Option<ProjectId>, package: ImageId) -> Result<(), Rejection> {
-    match state
-        .compute
-        .images
-        .get(&package)
-        .is_some_and(|image| image.is_archive && Some(image.project) == project)
-    {
-        true => Ok(()),
-        false => Err(invalid("package", "was not uploaded to this project, or has expired: push it again")),
+    let image = state.compute.images.get(&package);
+    if image.is_some_and(|image| image.is_archive && Some(image.project) == project) {
+        Ok(())
+    } else {
+        Err(invalid("package", "was not uploaded to this project, or has expired: push it again"))
     }
 }
 
@@ -250,9 +248,10 @@ fn program(state: &State, asked: &Program) -> Result<(), Rejection> {
         return Err(invalid("php", "settings have one line each"));
     }
 
-    match (1..=3600).contains(&asked.health.timeout_s) {
-        true => Ok(()),
-        false => Err(invalid("health_timeout_s", texts::from_least_most(&1, &3600))),
+    if (1..=3600).contains(&asked.health.timeout_s) {
+        Ok(())
+    } else {
+        Err(invalid("health_timeout_s", texts::from_least_most(&1, &3600)))
     }
 }
 
@@ -301,9 +300,10 @@ fn persistence(state: &State, app: ResourceId, asked: &Template) -> Result<(), R
 }
 
 fn directory(field: &str, path: &str) -> Result<(), Rejection> {
-    match control_character(path).is_some() || path.split('/').any(|part| part == "..") {
-        true => Err(invalid(field, texts::has_or_control_character(&format!("{path:?}")))),
-        false => Ok(()),
+    if control_character(path).is_some() || path.split('/').any(|part| part == "..") {
+        Err(invalid(field, texts::has_or_control_character(&format!("{path:?}"))))
+    } else {
+        Ok(())
     }
 }
 

@@ -59,9 +59,10 @@ fn composed(template: &Template) -> Result<(), Rejection> {
     }
 
     let routed = program.services.values().filter(|service| service.http_port.is_some()).count();
-    match routed == usize::from(program.health.kind != HealthKind::Process) {
-        true => Ok(()),
-        false => Err(message::one_routed_service().invalid(FIELD)),
+    if routed == usize::from(program.health.kind != HealthKind::Process) {
+        Ok(())
+    } else {
+        Err(message::one_routed_service().invalid(FIELD))
     }
 }
 

@@ -112,7 +112,8 @@ const ALWAYS_SECURED: &str = "cannot be switched off on a network that is bridge
 /// The gateway of the external network, if it is in the subnet.
 pub(super) fn gateway(state: &State, subnet: &Subnet) -> Option<IpAddr> {
     let gateway = state.spec_of::<ExternalNetwork>(state.bridged_to(subnet.network)?)?.gateway?;
-    Some(IpAddr::V4(gateway)).filter(|at| subnet.range.contains(*at))
+    let gateway = IpAddr::V4(gateway);
+    subnet.range.contains(gateway).then_some(gateway)
 }
 
 pub(super) fn check_subnet(state: &State, draft: &Draft<'_>, subnet: &Subnet) -> Result<(), Rejection> {
@@ -130,11 +131,10 @@ pub(super) fn check_subnet(state: &State, draft: &Draft<'_>, subnet: &Subnet) ->
     }
 
     let gateways = state.each::<ExternalNetwork>().filter_map(|(_, network)| network.gateway);
+    let gateways = gateways.map(|at| (IpAddr::V4(at), "a gateway"));
     let floating = state.derived.resources.floating.keys().map(|(_, at)| (IpAddr::V4(*at), "a floating IP"));
-    let mut taken = server_addresses(state)
-        .map(|at| (at, "a server's address"))
-        .chain(gateways.map(|at| (IpAddr::V4(at), "a gateway")))
-        .chain(floating);
+    let servers = server_addresses(state).map(|at| (at, "a server's address"));
+    let mut taken = servers.chain(gateways).chain(floating);
     if let Some((at, what)) = taken.find(|(at, _)| is_in(own, *at)) {
         return Err(invalid("pools", format!("{at} is {what}; leave it out")));
     }

@@ -153,9 +153,10 @@ fn settings_fit(asked: &Database) -> Result<(), Rejection> {
     const BYTES_MAX: usize = 4 << 10;
     let settings = asked.settings.iter().map(|(name, value)| name.len() + value.len());
     let orders = asked.sort_orders.iter().map(|(schema, order)| schema.as_str().len() + order.len());
-    match settings.chain(orders).chain(asked.locale.iter().map(String::len)).sum::<usize>() > BYTES_MAX {
-        true => Err(invalid("settings", format!("have more than {BYTES_MAX} bytes"))),
-        false => Ok(()),
+    if settings.chain(orders).chain(asked.locale.iter().map(String::len)).sum::<usize>() > BYTES_MAX {
+        Err(invalid("settings", format!("have more than {BYTES_MAX} bytes")))
+    } else {
+        Ok(())
     }
 }
 
@@ -205,9 +206,10 @@ fn names_fit(asked: &Database) -> Result<(), Rejection> {
         return Err(invalid("name", texts::for_platform_or_engine_choose(&name)));
     }
 
-    match asked.users.values().any(|verifier| verifier.len() > VERIFIER_BYTES_MAX) {
-        true => Err(invalid("users", "a password is checked against too long a text")),
-        false => Ok(()),
+    if asked.users.values().any(|verifier| verifier.len() > VERIFIER_BYTES_MAX) {
+        Err(invalid("users", "a password is checked against too long a text"))
+    } else {
+        Ok(())
     }
 }
 

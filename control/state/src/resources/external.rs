@@ -105,9 +105,10 @@ pub(super) fn can_be_reached(state: &State, draft: &Draft<'_>, port: ResourceId)
         return Err(invalid("port", "is on a bridged network, and is reached at its own address"));
     }
 
-    match Port::of(&known.spec).is_some_and(|port| port.addresses.iter().any(IpAddr::is_ipv4)) {
-        true => Ok(()),
-        false => Err(invalid("port", "has no IPv4 address to lead to")),
+    if Port::of(&known.spec).is_some_and(|port| port.addresses.iter().any(IpAddr::is_ipv4)) {
+        Ok(())
+    } else {
+        Err(invalid("port", "has no IPv4 address to lead to"))
     }
 }
 

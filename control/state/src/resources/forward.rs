@@ -39,9 +39,10 @@ pub(super) fn check(state: &State, draft: &Draft<'_>, asked: &FloatingIp) -> Res
         };
 
         let is_whole = draft.own::<FloatingIp>().is_some_and(|before| before.port.is_some());
-        let why = match is_whole {
-            true => "leads to one VM with all its ports; to forward single ones, take it from that VM first",
-            false => "forwards ports to VMs; to give it to one VM with all its ports, end that first",
+        let why = if is_whole {
+            "leads to one VM with all its ports; to forward single ones, take it from that VM first"
+        } else {
+            "forwards ports to VMs; to give it to one VM with all its ports, end that first"
         };
         return Err(invalid("vm", format!("{name} {why}: scpctl floating-ip detach {name}")));
     }

@@ -55,9 +55,13 @@ pub(super) fn check_pairs(state: &State, draft: &Draft<'_>, port: &Port) -> Resu
     }
 
     let before = draft.own::<Port>().map(|before| &before.options.address_pairs);
-    let mut new = pairs.iter().filter(|pair| !before.is_some_and(|before| before.contains(pair)));
-    new.find_map(|pair| pair_refusal(state, Some(draft.id), port.network, *pair))
-        .map_or(Ok(()), |why| Err(invalid("address_pairs", why)))
+    for pair in pairs {
+        let is_new = !before.is_some_and(|before| before.contains(pair));
+        if is_new && let Some(why) = pair_refusal(state, Some(draft.id), port.network, *pair) {
+            return Err(invalid("address_pairs", why));
+        }
+    }
+    Ok(())
 }
 
 /// Why a port in `network` cannot have this allowed address pair; `None` if it can. The port need not exist yet.
@@ -101,14 +105,14 @@ pub(super) fn pair_refusal(
         })
     });
 
-    let held = holder.map(|holder| {
-        format!(
+    if let Some(holder) = holder {
+        return Some(format!(
             "port {} has this address already, and two ports cannot share it; remove it there first",
             holder.name
-        )
-    });
-    held.or_else(|| bridged::refusal(state, network, pair.range.first()))
-        .or_else(|| state.outside_reason(&joined, pair.range))
+        ));
+    }
+
+    bridged::refusal(state, network, pair.range.first()).or_else(|| state.outside_reason(&joined, pair.range))
 }
 
 pub(super) fn check_routes(state: &State, draft: &Draft<'_>, router: &Router) -> Result<(), Rejection> {
@@ -138,5 +142,8 @@ pub(super) fn check_routes(state: &State, draft: &Draft<'_>, router: &Router) ->
         if before.contains(route) { None } else { state.outside_reason(&router.networks, to) }
     };
 
-    routes.iter().find_map(refusal).map_or(Ok(()), |why| Err(invalid("routes", why)))
+    match routes.iter().find_map(refusal) {
+        Some(why) => Err(invalid("routes", why)),
+        None => Ok(()),
+    }
 }

@@ -30,9 +30,10 @@ pub(super) fn export(state: &State, draft: &Draft<'_>, asked: IscsiExport) -> Re
         let is_same = asked.volume == before.volume
             && asked.external.is_none_or(|external| Some(external) == before.external)
             && asked.address.is_none_or(|address| Some(address) == before.address);
-        return match is_same {
-            true => Ok(IscsiExport { allow: asked.allow, ..before.clone() }),
-            false => Err(invalid("volume", "and address cannot change: create another export")),
+        return if is_same {
+            Ok(IscsiExport { allow: asked.allow, ..before.clone() })
+        } else {
+            Err(invalid("volume", "and address cannot change: create another export"))
         };
     }
 

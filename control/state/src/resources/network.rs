@@ -71,8 +71,10 @@ pub(super) fn validate_router(state: &State, draft: &Draft<'_>, asked: Router) -
         if let Some((other, _)) = state.router_of(*network).filter(|(other, _)| other.id != draft.id) {
             return Err(invalid("networks", format!("router {} has network {network} already", other.name)));
         }
-        let before = || asked.networks.iter().take(at).copied();
-        subnets(state, *network).try_for_each(|subnet| no_overlap(state, before(), subnet.range))?;
+        for subnet in subnets(state, *network) {
+            let earlier_networks = asked.networks.iter().take(at).copied();
+            no_overlap(state, earlier_networks, subnet.range)?;
+        }
     }
 
     let before = draft.own::<Router>();
@@ -97,29 +99,32 @@ fn check_interfaces(state: &State, router: &Router) -> Result<(), Rejection> {
         let subnet = state.spec_of::<Subnet>(*id).filter(|subnet| router.networks.contains(&subnet.network));
         let subnet =
             subnet.ok_or_else(|| invalid("subnets", format!("{id} is in no network of the router")))?;
-        let is_usable = |id: ResourceId| {
-            let port =
-                state.spec_of::<Port>(id).filter(|port| port.network == subnet.network && port.vm.is_none());
-            let resource = state.resources.get(&ResourceKey { kind: Kind::Port, id });
-            // A port that was created for a VM cannot be a router interface, because it is deleted with that
-            // VM even if it is detached.
-            resource.is_some_and(|resource| resource.made_for.is_none())
-                && !state.is_vip_port(id)
-                && !state.derived.instance_ports.contains_key(&id)
-                && port.is_some_and(|port| port.addresses.iter().any(|at| subnet.range.contains(*at)))
-        };
 
         match port {
             None if subnet.options.has_no_gateway => {
                 return Err(invalid("subnets", format!("{} has no gateway", subnet.range)));
             }
-            Some(port) if !is_usable(*port) => {
+            Some(port) if !can_be_interface(state, *port, subnet) => {
                 return Err(invalid("subnets", format!("port {port} is in use, or not in {}", subnet.range)));
             }
             Some(_) | None => {}
         }
     }
     Ok(())
+}
+
+/// Whether a port is unused, and has an address in the subnet.
+fn can_be_interface(state: &State, id: ResourceId, subnet: &Subnet) -> bool {
+    let Some(port) = state.spec_of::<Port>(id) else { return false };
+    let Some(resource) = state.resources.get(&ResourceKey { kind: Kind::Port, id }) else { return false };
+
+    // A port that was created for a VM cannot be a router interface, because it is deleted with that VM even
+    // if it is detached.
+    let is_unused = port.vm.is_none()
+        && resource.made_for.is_none()
+        && !state.is_vip_port(id)
+        && !state.derived.instance_ports.contains_key(&id);
+    is_unused && port.network == subnet.network && port.addresses.iter().any(|at| subnet.range.contains(*at))
 }
 
 impl State {
@@ -141,9 +146,10 @@ impl State {
     pub fn connected_subnets(&self, router: &Router) -> Vec<(ResourceId, &Subnet)> {
         let is_listed = |id: ResourceId| router.options.interfaces.contains_key(&id);
         let of_network = |network: &ResourceId| {
-            let is_whole = !self.subnets_by_id(*network).any(|(id, _)| is_listed(id));
+            let lists_none = !self.subnets_by_id(*network).any(|(id, _)| is_listed(id));
             let subnets = self.subnets_by_id(*network);
-            subnets.filter(move |(id, subnet)| is_listed(*id) || (is_whole && !subnet.options.has_no_gateway))
+            subnets
+                .filter(move |(id, subnet)| is_listed(*id) || (lists_none && !subnet.options.has_no_gateway))
         };
         router.networks.iter().flat_map(of_network).collect()
     }
@@ -187,10 +193,10 @@ impl State {
     fn with_listed_interfaces(&self, router: &Router, subnet: ResourceId) -> Router {
         let network = self.spec_of::<Subnet>(subnet).map(|subnet| subnet.network);
         let mut listed = router.clone();
-        for (id, _) in
-            self.connected_subnets(router).into_iter().filter(|(_, subnet)| Some(subnet.network) == network)
-        {
-            listed.options.interfaces.entry(id).or_default();
+        for (id, connected) in self.connected_subnets(router) {
+            if Some(connected.network) == network {
+                listed.options.interfaces.entry(id).or_default();
+            }
         }
 
         listed

@@ -78,9 +78,10 @@ fn is_subdomain_free(state: &State, label: &str) -> bool {
 /// resource would give access to its log.
 pub(super) fn id_is_free(state: &State, key: ResourceKey) -> Result<(), Rejection> {
     let mut others = [Kind::App, Kind::LoadBalancer].into_iter().filter(|kind| *kind != key.kind);
-    match others.any(|kind| state.resources.contains_key(&ResourceKey { kind, ..key })) {
-        true => Err(invalid("id", "belongs to another resource: leave it out, or choose a new one")),
-        false => Ok(()),
+    if others.any(|kind| state.resources.contains_key(&ResourceKey { kind, ..key })) {
+        Err(invalid("id", "belongs to another resource: leave it out, or choose a new one"))
+    } else {
+        Ok(())
     }
 }
 
@@ -181,13 +182,11 @@ pub(super) fn certificate(
 }
 
 pub(super) fn issued_fits(state: &State, issued: &Issued) -> Result<(), Rejection> {
-    match issued.chain.len()
-        + scp_model::encryption::secret::counted_len(state.level, issued.key.as_bytes())
-        + issued.issuer.len()
-        > CA_BYTES_MAX
-    {
-        true => Err(invalid("chain", format!("and key have more than {CA_BYTES_MAX} bytes"))),
-        false => Ok(()),
+    let key_bytes = scp_model::encryption::secret::counted_len(state.level, issued.key.as_bytes());
+    if issued.chain.len() + key_bytes + issued.issuer.len() > CA_BYTES_MAX {
+        Err(invalid("chain", format!("and key have more than {CA_BYTES_MAX} bytes")))
+    } else {
+        Ok(())
     }
 }
 

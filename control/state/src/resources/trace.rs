@@ -163,7 +163,7 @@ impl State {
             }
             stopped => return Some(stopped),
         };
-        Some(self.judge(port, spec, Packet { from: seen_as, payload }))
+        Some(self.trace_at_port(port, spec, Packet { from: seen_as, payload }))
     }
 
     fn trace_out(&self, from: VmId, to: IpAddr, payload: Payload) -> Trace {
@@ -201,8 +201,8 @@ impl State {
 
         let node = self.node_of(from);
         // An unplaced VM is evaluated as if it were on any server that could run it.
-        let any = || self.nodes.values().max_by_key(|node| node.profile.compute.runs_vms());
-        let server = node.and_then(|node| self.nodes.get(&node)).or_else(any);
+        let any_server = || self.nodes.values().max_by_key(|node| node.profile.compute.runs_vms());
+        let server = node.and_then(|node| self.nodes.get(&node)).or_else(any_server);
         let project = port.project.and_then(|project| self.tenancy.projects.get(&project));
         let step = match (server, project) {
             (Some(server), Some(project)) => self.perimeter_of(server).judge(&project.egress, to, payload),
@@ -213,27 +213,30 @@ impl State {
 
     /// Whether routing and firewall rules let an application instance open a TCP connection to this address outside its networks.
     pub fn lets_out(&self, instance: InstanceKey, to: Ipv4Addr, tcp_port: u16) -> bool {
-        let address = IpAddr::V4(to);
-        let payload = Payload::Tcp(tcp_port);
-        let verdict = || {
-            let project = self.tenancy.projects.get(&self.app(instance.app)?.resource.project?)?;
-            let instance = self.instance(instance)?;
-            let port = instance.port?;
-            let server = self.nodes.get(&instance.node)?;
-            let network = self.spec_of::<Port>(port)?.network;
-            Some(
-                self.router_of(network)?.1.has_way_out
-                    && self.subnet_with(network, address).is_none()
-                    && self.route_to(network, address).is_none()
-                    && self.stopped_at(port, address, payload).is_none()
-                    && self
-                        .perimeter_of(server)
-                        .judge(&project.egress, to, payload)
-                        .is_none_or(Step::accepts),
-            )
-        };
+        is_routable(to) && self.instance_reaches(instance, to, Payload::Tcp(tcp_port)) == Some(true)
+    }
 
-        is_routable(to) && verdict() == Some(true)
+    /// Whether an instance's packet passes its router and its server's perimeter; `None` if the instance
+    /// has no port behind a router.
+    fn instance_reaches(&self, key: InstanceKey, to: Ipv4Addr, payload: Payload) -> Option<bool> {
+        let project = self.tenancy.projects.get(&self.app(key.app)?.resource.project?)?;
+        let instance = self.instance(key)?;
+        let port = instance.port?;
+        let server = self.nodes.get(&instance.node)?;
+        let network = self.spec_of::<Port>(port)?.network;
+        let (_, router) = self.router_of(network)?;
+
+        let address = IpAddr::V4(to);
+        let reaches_perimeter = router.has_way_out
+            && self.subnet_with(network, address).is_none()
+            && self.route_to(network, address).is_none()
+            && self.stopped_at(port, address, payload).is_none();
+        if !reaches_perimeter {
+            return Some(false);
+        }
+
+        let step = self.perimeter_of(server).judge(&project.egress, to, payload);
+        Some(step.is_none_or(Step::accepts))
     }
 
     /// Whether a project's workloads may open a TCP connection to this address from every server. A server that connects
@@ -263,7 +266,8 @@ impl State {
 
     /// Looks up an address in the static routes of the network's router, by longest prefix match.
     fn route_to(&self, network: ResourceId, to: IpAddr) -> Option<StaticRoute> {
-        let routes = self.router_of(network)?.1.options.routes.iter();
+        let (_, router) = self.router_of(network)?;
+        let routes = router.options.routes.iter();
         routes.filter(|route| route.to.contains(to)).max_by_key(|route| route.to.prefix()).copied()
     }
 
@@ -304,23 +308,25 @@ impl State {
 
     /// Whether the router itself has this address, in `subnet` if given, and accepts the packet.
     fn router_answers(&self, subnet: Option<&Subnet>, to: IpAddr, payload: Payload) -> bool {
-        let is_there = |database: &&Database| {
+        let has_address = |database: &&Database| {
             database.network == subnet.map(|subnet| subnet.network) && database.addresses.contains(&to)
         };
-        let database = self.each::<Database>().map(|(_, database)| database).find(is_there);
+        let database = self.each::<Database>().map(|(_, database)| database).find(has_address);
         let is_own =
             to == METADATA || database.is_some() || subnet.is_some_and(|subnet| subnet.gateway == Some(to));
+        if !is_own {
+            return false;
+        }
 
-        is_own
-            && match payload {
-                Payload::Icmp | Payload::Tcp(53) | Payload::Udp(53 | 67 | 547) => true,
-                Payload::Tcp(port) => {
-                    let first = database.map(|database| database.engine.port());
-                    (to, port) == (METADATA, 80)
-                        || first.is_some_and(|first| (first..=first + 1).contains(&port))
-                }
-                Payload::Udp(_) | Payload::Other => false,
+        match payload {
+            Payload::Icmp | Payload::Tcp(53) | Payload::Udp(53 | 67 | 547) => true,
+            Payload::Tcp(port) => {
+                let is_metadata = to == METADATA && port == 80;
+                let engine_port = database.map(|database| database.engine.port());
+                is_metadata || engine_port.is_some_and(|first| (first..=first + 1).contains(&port))
             }
+            Payload::Udp(_) | Payload::Other => false,
+        }
     }
 
     fn trace_inside(&self, from: VmId, to: VmId, payload: Payload) -> Trace {
@@ -336,7 +342,7 @@ impl State {
             });
             if let Some((sender, from, to)) = ends {
                 let stopped = self.stopped_at(sender, to, payload);
-                return stopped.unwrap_or_else(|| self.judge(port, spec, Packet { from, payload }));
+                return stopped.unwrap_or_else(|| self.trace_at_port(port, spec, Packet { from, payload }));
             }
         }
         self.trace_to_bridged(from, to, payload).unwrap_or(Trace::NoWay(NoWay::Apart))
@@ -403,7 +409,7 @@ impl State {
             && from.is_ipv4()
             && let Some((port, spec, _)) = self.bridged_port(to)
         {
-            return self.judge(port, spec, Packet { from, payload });
+            return self.trace_at_port(port, spec, Packet { from, payload });
         }
 
         match public {
@@ -412,11 +418,12 @@ impl State {
             Some((_, port)) if self.subnet_with(port.network, from).is_some() => {
                 Trace::NoWay(NoWay::Overlapping)
             }
-            Some((port, spec)) => self.judge(port, spec, Packet { from, payload }),
+            Some((port, spec)) => self.trace_at_port(port, spec, Packet { from, payload }),
         }
     }
 
-    fn judge(&self, port: &Resource, spec: &Port, packet: Packet) -> Trace {
+    /// Traces a packet that has arrived at the receiver's port.
+    fn trace_at_port(&self, port: &Resource, spec: &Port, packet: Packet) -> Trace {
         let node = spec.vm.and_then(|vm| self.node_of(vm));
         if let Some(why) = self.cut_off(port.id, spec, packet.from) {
             return Trace::NoWay(why);

@@ -58,9 +58,10 @@ pub(super) fn check_port(state: &State, draft: &Draft<'_>, port: &Port) -> Resul
     let Some((balancer, _)) = state.balancers_at(draft.id).next() else { return Ok(()) };
     let is_moved =
         draft.own::<Port>().is_some_and(|before| before.addresses.first() != port.addresses.first());
-    match is_plain(port) && !is_moved {
-        true => Ok(()),
-        false => Err(message::vip_port_in_use(&balancer.name).invalid("port")),
+    if is_plain(port) && !is_moved {
+        Ok(())
+    } else {
+        Err(message::vip_port_in_use(&balancer.name).invalid("port"))
     }
 }
 

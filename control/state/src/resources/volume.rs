@@ -165,9 +165,10 @@ fn share(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<Option<Shar
         has_no_running_app(state, draft.id)?;
     }
 
-    match before.is_some_and(|before| before.share.is_some()) {
-        true => Ok(Some(share)),
-        false => share_address(state, share).map(Some),
+    if before.is_some_and(|before| before.share.is_some()) {
+        Ok(Some(share))
+    } else {
+        share_address(state, share).map(Some)
     }
 }
 
@@ -216,9 +217,10 @@ fn image_fits(state: &State, project: Option<ProjectId>, asked: &Volume) -> Resu
     let image =
         state.usable_image(id, project.ok_or(Rejection::NotFound { subject: Subject::Image(id) })?)?;
     let needs = image.disk_mib_min();
-    match needs > asked.size_mib {
-        true => Err(invalid("size_mib", format!("image {} needs {needs} MiB", image.name))),
-        false => Ok(()),
+    if needs > asked.size_mib {
+        Err(invalid("size_mib", format!("image {} needs {needs} MiB", image.name)))
+    } else {
+        Ok(())
     }
 }
 
@@ -269,10 +271,9 @@ fn takes_volumes(state: &State, project: Option<ProjectId>, id: VmId) -> Result<
     let vm = state.compute.vms.get(&id).filter(|vm| Some(vm.spec.project) == project && !vm.is_deleting());
     vm.ok_or(Rejection::NotFound { subject: Subject::Vm(id) })?;
 
-    match state.volumes_of(id).count() >= VOLUMES_OF_VM_MAX {
-        true => {
-            Err(Rejection::LimitReached { what: "volumes of one VM".into(), limit: VOLUMES_OF_VM_MAX as u64 })
-        }
-        false => Ok(()),
+    if state.volumes_of(id).count() >= VOLUMES_OF_VM_MAX {
+        Err(Rejection::LimitReached { what: "volumes of one VM".into(), limit: VOLUMES_OF_VM_MAX as u64 })
+    } else {
+        Ok(())
     }
 }

@@ -21,11 +21,16 @@ pub(super) fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
     });
     let requests = state.requests.iter().map(|(request, answer)| RowOf::Request(*request, answer));
 
-    // Use a list of iterators, not `chain`: for each row, a chain would poll every earlier iterator again.
     let level = (state.level > Level::FIRST).then_some(RowOf::Level(state.level));
     let quotas = state.tenancy.resource_quotas.iter();
     let known_from =
         (state.residency.holdings_known_from > Timestamp(0)).then_some(state.residency.holdings_known_from);
+    let annotations = state.tenancy.annotations.iter();
+    let data_classes = state.residency.data_classes.iter();
+    let legal_bases = state.residency.legal_bases.iter();
+    let holdings = state.residency.holdings.iter();
+
+    // Use a list of iterators, not `chain`: for each row, a chain would poll every earlier iterator again.
     let tables: [Rows<'_>; 43] = [
         Box::new(std::iter::once(RowOf::Head(Box::new(head)))),
         Box::new(level.into_iter()),
@@ -56,31 +61,15 @@ pub(super) fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
         Box::new(state.operations.all().map(|operation| RowOf::Operation(operation))),
         Box::new(state.compute.nesting.iter().copied().map(RowOf::Nesting)),
         Box::new(state.residency.projects.iter().map(|(id, residency)| RowOf::Residency(*id, residency))),
-        Box::new(
-            state.residency.data_classes.iter().map(|(subject, class)| RowOf::DataClass(*subject, *class)),
-        ),
+        Box::new(data_classes.map(|(subject, class)| RowOf::DataClass(*subject, *class))),
         Box::new(state.tenancy.labels.iter().map(|(subject, labels)| RowOf::Labels(*subject, labels))),
-        Box::new(
-            state
-                .tenancy
-                .annotations
-                .iter()
-                .map(|(subject, annotations)| RowOf::Annotations(*subject, annotations)),
-        ),
+        Box::new(annotations.map(|(subject, values)| RowOf::Annotations(*subject, values))),
         Box::new(state.tenancy.directory.iter().map(|(key, stored)| RowOf::Directory(key, stored))),
         Box::new(state.compute.origins.iter().map(|(image, origin)| RowOf::Origin(*image, origin))),
         Box::new(state.compute.uefi_images.iter().map(|image| RowOf::UefiImage(*image))),
-        Box::new(
-            state.residency.legal_bases.iter().map(|(country, basis)| RowOf::LegalBasis(*country, *basis)),
-        ),
+        Box::new(legal_bases.map(|(country, basis)| RowOf::LegalBasis(*country, *basis))),
         Box::new(known_from.map(RowOf::HoldingsKnownFrom).into_iter()),
-        Box::new(
-            state
-                .residency
-                .holdings
-                .iter()
-                .map(|((node, holding), held)| RowOf::Holding(*node, *holding, held)),
-        ),
+        Box::new(holdings.map(|((node, holding), held)| RowOf::Holding(*node, *holding, held))),
         Box::new(register_rows(&state.residency).chain(tenancy_rows(&state.tenancy))),
         Box::new(state.backups.rows().map(|row| RowOf::Backups(Box::new(row)))),
         Box::new(key_rows(&state.keys)),

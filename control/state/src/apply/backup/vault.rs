@@ -324,9 +324,10 @@ impl State {
             return Err(invalid("node", format!("the vault is on {}, and cannot move", before.profile.name)));
         }
 
-        match (EVERY_S_MIN..=KEEP_S_MAX).contains(&hosted.keep_s_max) {
-            true => Ok(()),
-            false => Err(invalid("max_keep_s", format!("is between {EVERY_S_MIN} seconds and ten years"))),
+        if (EVERY_S_MIN..=KEEP_S_MAX).contains(&hosted.keep_s_max) {
+            Ok(())
+        } else {
+            Err(invalid("max_keep_s", format!("is between {EVERY_S_MIN} seconds and ten years")))
         }
     }
 

@@ -127,8 +127,9 @@ impl Effect for AddProjectKey {
 }
 
 fn is_a_key(wrapped: &Wrapped) -> Verdict {
-    match (1..=WRAPPED_KEY_BYTES_MAX).contains(&wrapped.0.len()) {
-        true => Ok(()),
-        false => Err(invalid("key", format!("has 1 to {WRAPPED_KEY_BYTES_MAX} bytes"))),
+    if (1..=WRAPPED_KEY_BYTES_MAX).contains(&wrapped.0.len()) {
+        Ok(())
+    } else {
+        Err(invalid("key", format!("has 1 to {WRAPPED_KEY_BYTES_MAX} bytes")))
     }
 }

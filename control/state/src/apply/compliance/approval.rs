@@ -138,9 +138,10 @@ impl Effect for SetTwoPersonRule {
             }
         }
 
-        let before = match approvers.is_empty() {
-            true => state.tenancy.approvers.remove(project),
-            false => state.tenancy.approvers.insert(*project, approvers.clone()),
+        let before = if approvers.is_empty() {
+            state.tenancy.approvers.remove(project)
+        } else {
+            state.tenancy.approvers.insert(*project, approvers.clone())
         };
         if before.as_ref() == Some(approvers).filter(|approvers| !approvers.is_empty()) {
             return Ok(());
@@ -226,14 +227,13 @@ impl Effect for DecideApproval {
             }
 
             let is_recent = now.since_ms(approval.requested_at) < REPORTED_MS_MIN;
-            match approval.is_emergency && (is_own || is_recent) {
+            if approval.is_emergency && (is_own || is_recent) {
                 // End the emergency access, but keep its record so that it is still reported.
-                true => {
-                    approval.expires_at = approval.expires_at.min(now);
-                    change.state.tenancy.approvals.insert(number, approval)
-                }
-                false => change.state.tenancy.approvals.remove(&number),
-            };
+                approval.expires_at = approval.expires_at.min(now);
+                change.state.tenancy.approvals.insert(number, approval);
+            } else {
+                change.state.tenancy.approvals.remove(&number);
+            }
 
             change.approval_event(project, ApprovalEvent::Closed { number });
             return Ok(());

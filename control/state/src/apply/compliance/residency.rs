@@ -27,14 +27,16 @@ impl Effect for SetDataRules {
         classes_suffice(change.state, self.project, &self.rules)?;
 
         let before = change.state.residency.projects.get(&self.project).cloned().unwrap_or_default();
-        let broken = match before.rules == self.rules {
-            true => Vec::new(),
-            false => change.state.broken_by(self.project, &self.rules),
+        let broken = if before.rules == self.rules {
+            Vec::new()
+        } else {
+            change.state.broken_by(self.project, &self.rules)
         };
 
-        let abroad = match before.rules == self.rules {
-            true => Vec::new(),
-            false => change.state.transfers_broken_by(self.project, &self.rules),
+        let abroad = if before.rules == self.rules {
+            Vec::new()
+        } else {
+            change.state.transfers_broken_by(self.project, &self.rules)
         };
         let residency = match (broken.is_empty() && abroad.is_empty(), self.moves_data) {
             (true, _) => Residency { rules: self.rules.clone(), next: None },
@@ -64,9 +66,10 @@ fn rules_are_acceptable(rules: &DataRules) -> Verdict {
     }
 
     at_most("clauses of a policy", rules.policy.clauses.len(), CLAUSES_MAX)?;
-    match rules.policy.clauses.iter().any(|clause| clause.places.is_empty()) {
-        true => Err(invalid("policy", "a clause names one place at least")),
-        false => Ok(()),
+    if rules.policy.clauses.iter().any(|clause| clause.places.is_empty()) {
+        Err(invalid("policy", "a clause names one place at least"))
+    } else {
+        Ok(())
     }
 }
 

@@ -62,9 +62,10 @@ pub(super) fn known(
 }
 
 pub(super) fn is_current(status: &DatabaseStatus, basis: u64) -> Verdict {
-    match status.revision == basis {
-        true => Ok(()),
-        false => Err(stale(format!("it was made for revision {basis}, this is {}", status.revision))),
+    if status.revision == basis {
+        Ok(())
+    } else {
+        Err(stale(format!("it was made for revision {basis}, this is {}", status.revision)))
     }
 }
 
@@ -447,9 +448,10 @@ impl Change<'_> {
         });
         self.database_event(
             id,
-            match is_confirmed {
-                true => EventKind::MemberConfirmed { node },
-                false => EventKind::MemberUnconfirmed { node },
+            if is_confirmed {
+                EventKind::MemberConfirmed { node }
+            } else {
+                EventKind::MemberUnconfirmed { node }
             },
         );
     }

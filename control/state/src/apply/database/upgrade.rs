@@ -109,12 +109,13 @@ fn way_back(database: &Database, now: Timestamp) -> Result<(String, Period), scp
     };
     let former = database.periods().into_iter().rev().nth(1).filter(|(version, _)| is_earlier(*version));
     let (version, period) = former.ok_or_else(|| message::no_upgrade_to_revert().invalid("revert"))?;
-    match period
+    let has_backups = period
         .until
-        .is_some_and(|until| until >= database.restored_at && now.since_ms(until) < BACKUP_RETENTION_MS)
-    {
-        true => Ok((version.to_owned(), period)),
-        false => Err(message::revert_backups_expired().invalid("revert")),
+        .is_some_and(|until| until >= database.restored_at && now.since_ms(until) < BACKUP_RETENTION_MS);
+    if has_backups {
+        Ok((version.to_owned(), period))
+    } else {
+        Err(message::revert_backups_expired().invalid("revert"))
     }
 }
 

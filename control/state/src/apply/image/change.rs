@@ -104,9 +104,10 @@ fn image_mut(state: &mut State, id: ImageId) -> &mut Image {
 }
 
 fn is_still(image: &Image, basis: &Pending) -> Verdict {
-    match image.pending.as_ref() == Some(basis) {
-        true => Ok(()),
-        false => Err(stale(format!("image {} has its data, or gets it from another request", image.name))),
+    if image.pending.as_ref() == Some(basis) {
+        Ok(())
+    } else {
+        Err(stale(format!("image {} has its data, or gets it from another request", image.name)))
     }
 }
 

@@ -106,9 +106,10 @@ pub(super) fn set_profile(change: &mut Change<'_>, id: NodeId, profile: &NodePro
         let node = state.nodes.get_mut(&id).expect("the node was found above");
         node.profile = profile.clone();
     };
-    match before.country == profile.country {
-        true => set(change.state),
-        false => change.state.relocate(id, set),
+    if before.country == profile.country {
+        set(change.state)
+    } else {
+        change.state.relocate(id, set)
     }
     change.event(Subject::Node(id), None, EventKind::NodeChanged);
     Ok(())

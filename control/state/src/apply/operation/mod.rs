@@ -70,14 +70,10 @@ impl Effect for ChangeOperation {
                     change.undo(&mut operation);
                 }
 
-                match operation.attempts < ATTEMPTS_MAX {
-                    true => {
-                        Operation { epoch: next, attempts: operation.attempts + 1, progress, ..operation }
-                    }
-                    false => Operation {
-                        phase: OperationPhase::Failed(OperationError::TooManyAttempts),
-                        ..operation
-                    },
+                if operation.attempts < ATTEMPTS_MAX {
+                    Operation { epoch: next, attempts: operation.attempts + 1, progress, ..operation }
+                } else {
+                    Operation { phase: OperationPhase::Failed(OperationError::TooManyAttempts), ..operation }
                 }
             }
             OperationChange::Update { epoch, runner, update } => {

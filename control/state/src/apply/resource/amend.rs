@@ -103,9 +103,10 @@ impl Change<'_> {
             return Ok(());
         }
 
-        match labels.is_empty() {
-            true => drop(self.state.tenancy.labels.remove(&subject)),
-            false => drop(self.state.tenancy.labels.insert(subject, Arc::new(labels))),
+        if labels.is_empty() {
+            self.state.tenancy.labels.remove(&subject);
+        } else {
+            self.state.tenancy.labels.insert(subject, Arc::new(labels));
         }
         self.event(subject, self.state.project_of(subject), EventKind::Labelled);
         Ok(())

@@ -384,9 +384,10 @@ impl Change<'_> {
         self.trash_event(subject, TrashEvent::Purged { name, reason });
 
         let is_forced = matches!(reason, PurgeReason::ProjectDeleted | PurgeReason::StorageRemoved);
-        match !is_forced && self.state.is_needed_by_snapshot(key) {
-            true => self.keep_for_snapshots(&entry),
-            false => self.drop_resource(key),
+        if !is_forced && self.state.is_needed_by_snapshot(key) {
+            self.keep_for_snapshots(&entry)
+        } else {
+            self.drop_resource(key)
         }
 
         if subject != Subject::Resource(key) {

@@ -100,9 +100,10 @@ fn check_references(state: &State, key: &EntryKey, entry: &Entry) -> Verdict {
     };
 
     let ancestors = std::iter::successors(parent(entry), |region| parent(state.entry(region)?));
-    match ancestors.take(ENTRIES_MAX).any(|ancestor| ancestor == *key) {
-        true => Err(invalid("parent_region_id", "a region cannot be its own ancestor")),
-        false => Ok(()),
+    if ancestors.take(ENTRIES_MAX).any(|ancestor| ancestor == *key) {
+        Err(invalid("parent_region_id", "a region cannot be its own ancestor"))
+    } else {
+        Ok(())
     }
 }
 

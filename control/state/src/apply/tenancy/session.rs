@@ -59,9 +59,10 @@ impl Effect for SetTotp {
         let last_step = self.step.max(used);
         let recovery_codes = self.recovery_codes.clone();
         user.totp.clone_from(&self.secret);
-        user.second_factor = match self.secret.is_some() && is_recorded {
-            true => SecondFactor { enabled_at, last_step, recovery_codes, ..SecondFactor::default() },
-            false => SecondFactor::default(),
+        user.second_factor = if self.secret.is_some() && is_recorded {
+            SecondFactor { enabled_at, last_step, recovery_codes, ..SecondFactor::default() }
+        } else {
+            SecondFactor::default()
         };
 
         change.event(subject, None, EventKind::UserChanged);

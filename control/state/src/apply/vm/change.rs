@@ -113,9 +113,10 @@ impl Change<'_> {
             let disk_mib =
                 if self.state.root_of(id).is_some() { size.resources.disk_mib } else { had.disk_mib };
             let had = Resources { disk_mib, ..had };
-            match had == size.resources {
-                true => drop(self.state.compute.sizes.remove(&id)),
-                false => drop(self.state.compute.sizes.insert(id, had)),
+            if had == size.resources {
+                self.state.compute.sizes.remove(&id);
+            } else {
+                self.state.compute.sizes.insert(id, had);
             }
         }
 
@@ -165,9 +166,10 @@ impl Change<'_> {
     fn set_size(&mut self, id: VmId, size: &VmSize) {
         let subject = Subject::Vm(id);
         let flavor = self.state.derived.names.get(&(NameScope::Flavors, size.flavor.clone()));
-        match flavor.is_some_and(|flavor| self.state.compute.nesting.contains(flavor)) {
-            true => drop(self.state.compute.nesting.insert(subject)),
-            false => drop(self.state.compute.nesting.remove(&subject)),
+        if flavor.is_some_and(|flavor| self.state.compute.nesting.contains(flavor)) {
+            self.state.compute.nesting.insert(subject);
+        } else {
+            self.state.compute.nesting.remove(&subject);
         }
 
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM that is resized is known");
@@ -233,9 +235,10 @@ fn in_place(state: &State, vm: &Vm) -> Option<Obstacle> {
 /// Whether the VM could be placed on `node` after leaving its current node.
 fn may_come_to(state: &State, vm: &Vm, node: NodeId) -> bool {
     let Some(node) = state.nodes.get(&node) else { return false };
-    match vm.node() == Some(node.id) {
-        true => feasibility::refusal(node).is_none() && in_place(state, vm).is_none(),
-        false => state.obstacle(vm, node).is_none(),
+    if vm.node() == Some(node.id) {
+        feasibility::refusal(node).is_none() && in_place(state, vm).is_none()
+    } else {
+        state.obstacle(vm, node).is_none()
     }
 }
 
@@ -245,10 +248,8 @@ fn no_room(state: &State, vm: &Vm) -> Option<String> {
     let bound_to = if state.root_of(vm.id).is_none() { vm.node() } else { None };
     let mut lacks = Vec::new();
     for node in state.nodes.values().filter(|node| bound_to.is_none_or(|own| own == node.id)) {
-        let obstacle = match vm.node() == Some(node.id) {
-            true => in_place(state, vm)?,
-            false => state.obstacle(vm, node)?,
-        };
+        let obstacle =
+            if vm.node() == Some(node.id) { in_place(state, vm)? } else { state.obstacle(vm, node)? };
         lacks.push(format!("{} {obstacle}", node.profile.name));
     }
 

@@ -108,6 +108,11 @@ pub fn root_volume_id(vm: VmId) -> ResourceId {
     derived_id(vm.0, "disk")
 }
 
+/// The project's resource of this kind that is named `default`.
+fn find_default(state: &State, kind: Kind, project: ProjectId) -> Option<ResourceId> {
+    state.find_resource(kind, Some(project), "default").map(|resource| resource.id)
+}
+
 fn home_range_v4(state: &State) -> IpRange {
     let ranges: [IpRange; 4] = HOME_RANGES.map(|text| text.parse().expect("the constant is a range"));
     let is_free = |range: &IpRange| state.level < Level::THIRD || state.range_conflict(*range).is_none();
@@ -241,34 +246,12 @@ impl Change<'_> {
     /// The project's own network, made when it is first needed.
     pub(super) fn home(&mut self, project: ProjectId) -> Result<Home, Rejection> {
         let name = Name::new("default").expect("`default` is a name");
-        let there = |state: &State, kind| {
-            state.find_resource(kind, Some(project), "default").map(|resource| resource.id)
-        };
-        let network = match there(self.state, Kind::Network) {
+        let network = match find_default(self.state, Kind::Network, project) {
             Some(network) => network,
-            None => {
-                let network = derived_id(project.0, "network");
-                self.make(network, project, &name, Spec::Network(Network::default()), None)?;
-
-                let v4 = home_range_v4(self.state);
-                for (label, range) in [("ipv4", v4), ("ipv6", home_range_v6(project))] {
-                    let subnet =
-                        Spec::Subnet(Subnet { network, range, gateway: None, options: Default::default() });
-                    let label = Name::new(format!("default-{label}")).expect("letters and digits are a name");
-                    self.make(derived_id(project.0, label.as_str()), project, &label, subnet, None)?;
-                }
-
-                if there(self.state, Kind::Router).is_none() {
-                    let router =
-                        Router { networks: [network].into(), has_way_out: true, ..Router::default() };
-                    self.make(derived_id(project.0, "router"), project, &name, Spec::Router(router), None)?;
-                }
-
-                network
-            }
+            None => self.make_home_network(project, &name)?,
         };
 
-        let group = match there(self.state, Kind::SecurityGroup) {
+        let group = match find_default(self.state, Kind::SecurityGroup, project) {
             Some(group) => group,
             None => {
                 let (id, group) = default_group(project);
@@ -277,6 +260,25 @@ impl Change<'_> {
             }
         };
         Ok(Home { network, group })
+    }
+
+    /// Creates a project's own network with its subnets and, unless one exists, its router.
+    fn make_home_network(&mut self, project: ProjectId, name: &Name) -> Result<ResourceId, Rejection> {
+        let network = derived_id(project.0, "network");
+        self.make(network, project, name, Spec::Network(Network::default()), None)?;
+
+        let v4 = home_range_v4(self.state);
+        for (label, range) in [("ipv4", v4), ("ipv6", home_range_v6(project))] {
+            let subnet = Spec::Subnet(Subnet { network, range, gateway: None, options: Default::default() });
+            let label = Name::new(format!("default-{label}")).expect("letters and digits are a name");
+            self.make(derived_id(project.0, label.as_str()), project, &label, subnet, None)?;
+        }
+
+        if find_default(self.state, Kind::Router, project).is_none() {
+            let router = Router { networks: [network].into(), has_way_out: true, ..Router::default() };
+            self.make(derived_id(project.0, "router"), project, name, Spec::Router(router), None)?;
+        }
+        Ok(network)
     }
 
     /// Creates a resource under that name, with a number appended if the name is taken.
@@ -334,8 +336,8 @@ impl Change<'_> {
             self.delete_for_good(key);
         }
 
-        let left: Vec<ResourceKey> = self.state.ports_of(vm).map(|(port, _)| port.key()).collect();
-        for key in left {
+        let ports: Vec<ResourceKey> = self.state.ports_of(vm).map(|(port, _)| port.key()).collect();
+        for key in ports {
             let port = self.state.resources.get(&key).and_then(|port| Port::of(&port.spec).cloned());
             let port = port.expect("the port was listed above");
             self.end_forwards(key.id);
@@ -343,9 +345,9 @@ impl Change<'_> {
         }
 
         self.keep_firmware(vm);
-        let left: Vec<(ResourceKey, Volume)> =
+        let volumes: Vec<(ResourceKey, Volume)> =
             self.state.volumes_of(vm).map(|(volume, spec)| (volume.key(), *spec)).collect();
-        for (key, volume) in left {
+        for (key, volume) in volumes {
             self.respec(key, Spec::Volume(Volume { vm: None, is_root: false, ..volume }));
         }
     }
@@ -354,11 +356,8 @@ impl Change<'_> {
     /// leads to other VMs.
     pub(in crate::apply) fn outlives(&self, key: ResourceKey, vm: VmId) -> bool {
         if key.kind == Kind::SecurityGroup && self.state.level >= Level::FIFTH {
-            return self
-                .state
-                .resources
-                .get(&key)
-                .is_some_and(|group| self.state.owner_of_group(group).is_none());
+            let group = self.state.resources.get(&key);
+            return group.is_some_and(|group| self.state.owner_of_group(group).is_none());
         }
 
         let floating = self.state.resources.get(&key).and_then(|resource| FloatingIp::of(&resource.spec));
@@ -408,8 +407,9 @@ impl Change<'_> {
 
     /// Removes all floating IP forwards to this port.
     pub(super) fn end_forwards(&mut self, port: ResourceId) {
-        let by: Vec<ResourceId> = self.state.forwarded_by(port).map(|(floating, _)| floating.id).collect();
-        for id in by {
+        let floating_ips: Vec<ResourceId> =
+            self.state.forwarded_by(port).map(|(floating, _)| floating.id).collect();
+        for id in floating_ips {
             let mut floating = self.state.spec_of::<FloatingIp>(id).cloned().expect(INDEXED);
             floating.forwards.retain(|forward| forward.port != port);
             self.respec(ResourceKey { kind: Kind::FloatingIp, id }, Spec::FloatingIp(floating));

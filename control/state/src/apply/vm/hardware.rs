@@ -46,9 +46,10 @@ pub(super) fn is_acceptable(state: &State, spec: &VmSpec, before: Option<ImageId
     let Some(id) = hardware.cd_drive.image().filter(|id| Some(*id) != before) else { return Ok(()) };
 
     let image = state.usable_image(id, spec.project)?;
-    match image.content.format == ImageFormat::Iso {
-        true => Ok(()),
-        false => Err(invalid("cdrom", format!("image {} is a disk, and no ISO image", image.name))),
+    if image.content.format == ImageFormat::Iso {
+        Ok(())
+    } else {
+        Err(invalid("cdrom", format!("image {} is a disk, and no ISO image", image.name)))
     }
 }
 

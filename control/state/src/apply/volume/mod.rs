@@ -289,9 +289,10 @@ impl Change<'_> {
             });
 
             if is_news {
-                let kind = match is_in_sync {
-                    true => EventKind::ReplicaInSync { node },
-                    false => EventKind::ReplicaStale { node },
+                let kind = if is_in_sync {
+                    EventKind::ReplicaInSync { node }
+                } else {
+                    EventKind::ReplicaStale { node }
                 };
                 self.volume_event(id, kind);
             }

@@ -81,9 +81,11 @@ pub(crate) fn apps<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) ->
 
     let overdue = round.state.apps().filter_map(|app| {
         let (task, waiting) = app.status.tasks.iter().find(|(_, task)| task.phase == TaskPhase::Pending)?;
-        let cancel = Command::CancelTask(CancelTask { app: app.resource.id, task: *task });
-        (round.view.now.since_ms(waiting.created_at.max(round.view.leader_since)) >= TASK_MS)
-            .then_some(cancel)
+        let waited_ms = round.view.now.since_ms(waiting.created_at.max(round.view.leader_since));
+        if waited_ms < TASK_MS {
+            return None;
+        }
+        Some(Command::CancelTask(CancelTask { app: app.resource.id, task: *task }))
     });
 
     let unused = archives::unused_archives(round).into_iter().chain(archives::abandoned_disks(round));
@@ -259,8 +261,10 @@ impl<'a> Plan<'_, 'a> {
             let is_stopped = self.app.spec.power == Power::Stopped;
             let drain_ms = if self.is_persistent(instance.release) { PERSISTENT_DRAIN_MS } else { DRAIN_MS };
             match (instance.job, instance.draining_since) {
-                (Job::Web(_), Some(since)) => (!has_served || is_stopped || self.age_ms(since) >= drain_ms)
-                    .then_some(AppStep::Remove(epoch)),
+                (Job::Web(_), Some(since)) => {
+                    let has_drained = !has_served || is_stopped || self.age_ms(since) >= drain_ms;
+                    has_drained.then_some(AppStep::Remove(epoch))
+                }
                 (Job::Web(_), None) if !is_current || is_stopped => Some(AppStep::Drain(epoch)),
                 (Job::Web(_), None) => {
                     let has_failed = matches!(instance.run, InstanceRun::Failed { .. });
@@ -291,12 +295,10 @@ impl<'a> Plan<'_, 'a> {
     }
 
     fn has_data(&self, release: u64) -> bool {
-        self.app
-            .status
-            .releases
-            .get(&release)
-            .is_some_and(|release| self.round.state.awaited_data(release).is_none())
-            && !self.round.state.is_held_by_restore(Subject::Resource(self.app.resource.key()))
+        let state = self.round.state;
+        let Some(release) = self.app.status.releases.get(&release) else { return false };
+        state.awaited_data(release).is_none()
+            && !state.is_held_by_restore(Subject::Resource(self.app.resource.key()))
     }
 
     fn place(&self, board: &mut Board<'a>, release: u64, job: Job) -> Option<AppStep> {
@@ -340,19 +342,22 @@ impl<'a> Plan<'_, 'a> {
             return None;
         }
 
-        let lasting = |load: Load, for_ms: u64| {
-            let has_it = |instance: &Instance| {
+        let count_with_load = |load: Load, for_ms: u64| {
+            let has_load = |instance: &Instance| {
                 instance.run == InstanceRun::Healthy(load)
                     && self.age_ms(instance.since.max(status.scaled_at)) >= for_ms
             };
-            web.iter().filter(|(_, instance)| has_it(instance)).count()
+            web.iter().filter(|(_, instance)| has_load(instance)).count()
         };
 
         let is_complete = web.len() == usize::from(status.wanted);
-        if status.wanted < scale.max && is_complete && 2 * lasting(Load::High, SCALE_UP_MS) >= web.len() {
+        if status.wanted < scale.max
+            && is_complete
+            && 2 * count_with_load(Load::High, SCALE_UP_MS) >= web.len()
+        {
             return Some(AppStep::Scale(status.wanted + 1));
         }
-        if status.wanted > scale.min && lasting(Load::Low, SCALE_DOWN_MS) == web.len() {
+        if status.wanted > scale.min && count_with_load(Load::Low, SCALE_DOWN_MS) == web.len() {
             return Some(AppStep::Scale(status.wanted - 1));
         }
         None
@@ -361,12 +366,18 @@ impl<'a> Plan<'_, 'a> {
     fn cron(&self) -> Option<AppStep> {
         let status = self.app.status;
         let now = self.round.view.now;
-        status.live.filter(|live| self.app.spec.power == Power::Running && self.has_data(*live))?;
+        let live = status.live?;
+        if self.app.spec.power != Power::Running || !self.has_data(live) {
+            return None;
+        }
+
         self.app.spec.cron.iter().find_map(|(name, job)| {
             let after = Timestamp(now.0.saturating_sub(CRON_LATE_MS)).max(*status.cron_handled.get(name)?);
             let (zone, fields) = split_zone(&job.schedule);
-            let zone =
-                zone.map_or(Some(Offsets::default()), |zone| self.round.view.time_zones.get(zone).copied())?;
+            let zone = match zone {
+                Some(zone) => *self.round.view.time_zones.get(zone)?,
+                None => Offsets::default(),
+            };
             let due = fields.parse::<Schedule>().ok()?.last_due_in(zone, after, now)?;
             Some(AppStep::RunCron { job: name.clone(), due })
         })

@@ -49,9 +49,10 @@ pub(crate) fn databases<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usiz
         if commands.len() >= room {
             return commands;
         }
-        match state.is_trashed(Unit::Member(*id).subject()) {
-            true => trashed.push((*id, status)),
-            false => commands.extend(next_step(*id, status, round, board)),
+        if state.is_trashed(Unit::Member(*id).subject()) {
+            trashed.push((*id, status));
+        } else {
+            commands.extend(next_step(*id, status, round, board));
         }
     }
 
@@ -84,7 +85,8 @@ fn next_step<'a>(
         })));
     }
 
-    if let Some(is_planned) = replacement(round, id, database, status) {
+    if let Some(kind) = replacement(round, id, database, status) {
+        let is_planned = kind == Replacement::Switchover;
         let awaits_conversion = is_planned && status.is_converting();
         if !awaits_conversion && !scp_mutant::on("primary-never-replaced") {
             return Some(Command::ReplacePrimary(ReplacePrimary {
@@ -146,7 +148,7 @@ fn is_unsettled(id: ResourceId, status: &DatabaseStatus, round: &Round<'_>) -> b
     let Some(primary) = status.primary else { return true };
     let is_up = |node: &NodeId| round.state.nodes.get(node).is_some_and(Node::is_up);
     let is_behind = |(node, member): (&NodeId, &Member)| {
-        member.is_leaving || is_up(node) && *node != primary && !member.is_confirmed
+        member.is_leaving || (is_up(node) && *node != primary && !member.is_confirmed)
     };
     let is_misplaced =
         |node: NodeId| round.is_misplaced(Unit::Member(id), node) || leaves_disk(round, status, node);
@@ -162,13 +164,22 @@ fn is_unsettled(id: ResourceId, status: &DatabaseStatus, round: &Round<'_>) -> b
         || status.backup.holders.iter().any(must_move_backups)
 }
 
-/// Whether another primary is needed, and if so, whether the current one can stop gracefully.
+/// How a primary is replaced.
+#[derive(PartialEq, Eq)]
+enum Replacement {
+    /// The primary stops gracefully first.
+    Switchover,
+    /// The primary cannot stop gracefully.
+    Failover,
+}
+
+/// How the primary has to be replaced; `None` if it stays.
 fn replacement(
     round: &Round<'_>,
     id: ResourceId,
     database: &Database,
     status: &DatabaseStatus,
-) -> Option<bool> {
+) -> Option<Replacement> {
     let node = |node: NodeId| round.state.nodes.get(&node);
     let is_there = |id: NodeId| node(id).is_some_and(|node| node.is_up()) && !round.is_suspected(id);
     let Some(primary) = status.primary else {
@@ -177,19 +188,19 @@ fn replacement(
         }
         let former = status.former?;
         let is_late = round.view.now.since_ms(status.since) >= switchover_limit_ms(status, former);
-        return if is_late || !is_there(former) { Some(false) } else { None };
+        return if is_late || !is_there(former) { Some(Replacement::Failover) } else { None };
     };
 
     if !status.can_fail_over(database, is_there) {
         return None;
     }
 
-    let known = node(primary)?;
+    let primary_node = node(primary)?;
     let member = status.members.get(&primary)?;
-    let is_lost = round.is_lost(known);
-    let fails_for = round.view.now.since_ms(member.since);
+    let is_lost = round.is_lost(primary_node);
+    let in_phase_ms = round.view.now.since_ms(member.since);
     let is_failing = member.phase == MemberPhase::Failing
-        && fails_for >= FAILING_MS
+        && in_phase_ms >= FAILING_MS
         && !scp_mutant::on("failing-primary-kept");
 
     // A node can be down because only `scpd` is gone, or the entire server. The primary is really gone only
@@ -198,26 +209,31 @@ fn replacement(
         member.phase != MemberPhase::Following && round.view.now.since_ms(member.since) >= FAILING_MS
     };
     let is_deserted =
-        !known.is_up() && status.members.values().filter(|member| member.is_confirmed).all(is_alone);
+        !primary_node.is_up() && status.members.values().filter(|member| member.is_confirmed).all(is_alone);
     let leaves =
         |node: &Node| round.must_leave(Unit::Member(id), node) || leaves_disk(round, status, node.id);
     let replicas = || status.confirmed().filter_map(node).filter(|node| node.is_up());
 
     // Require a replica that stays: if all members must leave, they would otherwise hand over to each other
     // forever.
-    let has_heir =
+    let has_successor =
         replicas().any(|replica| !leaves(replica) && has_phase(status, replica.id, MemberPhase::Following));
 
     // Delay the switchover while a replica is starting, because the new primary's commits may depend on
     // exactly that replica.
     let awaits_replica = replicas().any(|replica| has_phase(status, replica.id, MemberPhase::Starting));
-    let hands_over =
-        leaves(known) || is_last_to_encrypt(database, status, primary) || is_last_to_update(status, member);
-    let can_hand_over = known.is_up() && has_heir && !awaits_replica && !status.has_unlogged_tables();
-    match (is_lost || is_failing || is_deserted, hands_over && can_hand_over) {
-        (true, _) => Some(false),
-        (false, true) => Some(true),
-        (false, false) => None,
+    let hands_over = leaves(primary_node)
+        || is_last_to_encrypt(database, status, primary)
+        || is_last_to_update(status, member);
+    let can_hand_over =
+        primary_node.is_up() && has_successor && !awaits_replica && !status.has_unlogged_tables();
+
+    if is_lost || is_failing || is_deserted {
+        Some(Replacement::Failover)
+    } else if hands_over && can_hand_over {
+        Some(Replacement::Switchover)
+    } else {
+        None
     }
 }
 
@@ -250,9 +266,12 @@ fn is_last_to_update(status: &DatabaseStatus, primary: &Member) -> bool {
 }
 
 fn is_last_to_encrypt(database: &Database, status: &DatabaseStatus, primary: NodeId) -> bool {
-    let is_as_needed = |(node, member): (&NodeId, &Member)| match *node == primary {
-        true => !member.is_encrypted && member.phase == MemberPhase::Serving,
-        false => member.is_encrypted && member.is_confirmed && member.phase == MemberPhase::Following,
+    let is_as_needed = |(node, member): (&NodeId, &Member)| {
+        if *node == primary {
+            !member.is_encrypted && member.phase == MemberPhase::Serving
+        } else {
+            member.is_encrypted && member.is_confirmed && member.phase == MemberPhase::Following
+        }
     };
     database.encryption.is_on() && status.restarting.is_none() && status.members.iter().all(is_as_needed)
 }
@@ -265,18 +284,18 @@ fn next_member<'a>(
     round: &Round<'a>,
     board: &mut Board<'a>,
 ) -> Option<Command> {
-    if status.is_lost() || status.primary.is_none() && !status.members.is_empty() {
+    if status.is_lost() || (status.primary.is_none() && !status.members.is_empty()) {
         return None;
     }
 
     let database = Replicated::find(round.state, ResourceKey { kind: Kind::Database, id })?;
-    database.next_step(&members(round, status), round, board).or_else(|| {
-        let spec = round.state.spec_of::<Database>(id)?;
-        database
-            .nodes()
-            .find(|node| moves_within(round, spec, status, *node))
-            .map(|node| database.removal(node))
-    })
+    if let Some(step) = database.next_step(&members(round, status), round, board) {
+        return Some(step);
+    }
+
+    let spec = round.state.spec_of::<Database>(id)?;
+    let moving = database.nodes().find(|node| moves_within(round, spec, status, *node))?;
+    Some(database.removal(moving))
 }
 
 pub(crate) fn members(round: &Round<'_>, status: &DatabaseStatus) -> Vec<Replica> {
@@ -309,11 +328,11 @@ fn moves_within(round: &Round<'_>, database: &Database, status: &DatabaseStatus,
 
     let is_faulty = |node| disk_of(state, status, node).is_some_and(|disk| disk.faulty_since.is_some());
     let works = |other: NodeId| !is_faulty(other) && state.nodes.get(&other).is_some_and(Node::is_up);
-    let has_room = |node: &Node| {
+    let can_take_member = |node: &Node| {
         feasibility::refusal(node).is_none()
             && state.rooms_on(node).is_some_and(|mut rooms| rooms.take(database.resources.disk_mib).is_ok())
     };
-    let has_room = state.nodes.get(&node).is_some_and(has_room);
+    let has_room = state.nodes.get(&node).is_some_and(can_take_member);
 
     // A member on a failed disk acknowledges nothing, so commits wait until it is replaced.
     let is_replaceable = is_faulty(node)
@@ -337,5 +356,5 @@ fn moves_within(round: &Round<'_>, database: &Database, status: &DatabaseStatus,
             .members
             .iter()
             .all(|(at, member)| works(*at) && (member.is_confirmed || status.primary == Some(*at)));
-    is_faulty(node) || is_complete && has_room
+    is_faulty(node) || (is_complete && has_room)
 }

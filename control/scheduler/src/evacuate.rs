@@ -66,14 +66,12 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
         }
         large_first(&mut leaving);
 
-        let mut moves = match node.is_up() {
-            true => DRAIN_MOVES_MAX.saturating_sub(
-                state
-                    .evictions_on(node.id)
-                    .filter(|eviction| eviction.vm().is_some() && !eviction.is_inert)
-                    .count(),
-            ),
-            false => room,
+        let mut moves = if node.is_up() {
+            let moving =
+                state.evictions_on(node.id).filter(|eviction| eviction.vm().is_some() && !eviction.is_inert);
+            DRAIN_MOVES_MAX.saturating_sub(moving.count())
+        } else {
+            room
         };
 
         let mut is_sending = state.migrations().any(|(_, migration)| migration.from == node.id);

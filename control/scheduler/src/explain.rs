@@ -55,14 +55,17 @@ pub fn explain(state: &State, vm: VmId, now: Timestamp) -> Option<Explanation> {
 pub fn explain_copies(state: &State, key: ResourceKey) -> Option<CopiesExplanation> {
     let copies = Replicated::find(state, key)?;
     let board = Board::new(state);
-    let nodes = verdicts(&board, |slot| match copies.has_copy_on(slot.node.id) {
-        // Skip the capacity checks: an existing replica already has its space on this node, and stays if the
-        // node is only cordoned.
-        true => feasibility::ban(state, Holding::Unit(copies.unit()), slot.node).or_else(|| {
-            feasibility::refusal(slot.node)
-                .filter(|obstacle| matches!(obstacle, Obstacle::Down | Obstacle::Draining))
-        }),
-        false => copies.obstacle(&board, slot),
+    let nodes = verdicts(&board, |slot| {
+        if copies.has_copy_on(slot.node.id) {
+            // Skip the capacity checks: an existing replica already has its space on this node, and stays if the
+            // node is only cordoned.
+            feasibility::ban(state, Holding::Unit(copies.unit()), slot.node).or_else(|| {
+                feasibility::refusal(slot.node)
+                    .filter(|obstacle| matches!(obstacle, Obstacle::Down | Obstacle::Draining))
+            })
+        } else {
+            copies.obstacle(&board, slot)
+        }
     });
 
     let (summary, remedy) = judge_copies(&board, copies, &nodes);

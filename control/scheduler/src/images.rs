@@ -42,15 +42,7 @@ const HELD_MIN: usize = 2;
 /// Plans at most `room` assignments, taking images in id order.
 pub(crate) fn images(round: &Round<'_>, room: usize) -> Vec<Command> {
     let stored = round.state.compute.images.values().filter(|image| !image.replicas.is_empty());
-    let orders = stored.flat_map(|image| {
-        let copies = Copies { round, image };
-        let order = |(node, wanted)| Command::AssignImage(AssignImage { image: image.id, node, wanted });
-        let missing = copies.missing();
-        let given_up = copies.misplaced(&missing).or_else(|| copies.surplus());
-        let wanted = missing.into_iter().map(|node| (node, true));
-        wanted.chain(given_up.map(|node| (node, false))).map(order).collect::<Vec<_>>()
-    });
-    orders.take(room).collect()
+    stored.flat_map(|image| Copies { round, image }.assignments()).take(room).collect()
 }
 
 struct Copies<'a> {
@@ -59,6 +51,17 @@ struct Copies<'a> {
 }
 
 impl<'a> Copies<'a> {
+    /// The commands that add the missing replicas, and remove at most one.
+    fn assignments(&self) -> Vec<Command> {
+        let missing = self.missing();
+        let unwanted = self.misplaced(&missing).or_else(|| self.surplus());
+
+        let assign = |node, wanted| Command::AssignImage(AssignImage { image: self.image.id, node, wanted });
+        let mut commands: Vec<Command> = missing.into_iter().map(|node| assign(node, true)).collect();
+        commands.extend(unwanted.map(|node| assign(node, false)));
+        commands
+    }
+
     /// Nodes that are to fetch a copy.
     fn missing(&self) -> Vec<NodeId> {
         let answers = |node: &NodeId| self.is_up(*node) && !self.round.is_suspected(*node);
@@ -70,7 +73,7 @@ impl<'a> Copies<'a> {
 
         let mut targets: Vec<NodeId> = used
             .into_iter()
-            .filter(|node| answers(node) && self.may_ask(*node) && self.may_be_on(*node))
+            .filter(|node| answers(node) && self.may_request(*node) && self.may_be_on(*node))
             .collect();
 
         let counted = self.counted();
@@ -112,7 +115,7 @@ impl<'a> Copies<'a> {
 
     /// A complete replica that is not needed.
     fn surplus(&self) -> Option<NodeId> {
-        let lasting = |node: &NodeId| self.is_up(*node) && !self.is_draining(*node);
+        let stays = |node: &NodeId| self.is_up(*node) && !self.is_draining(*node);
         let spare = self.round.state.copies_idle(self.image.id).filter(|node| self.is_up(*node));
         let spare: Vec<NodeId> = spare.collect();
         if spare.is_empty() || self.is_for_all() {
@@ -120,12 +123,13 @@ impl<'a> Copies<'a> {
         }
 
         let held: Vec<NodeId> = self.image.holders().filter(|node| self.is_up(*node)).collect();
-        let last = held.iter().filter(|node| lasting(node)).count();
-        let left_without = |node: &NodeId| last - usize::from(lasting(node));
+        let staying = held.iter().filter(|node| stays(node)).count();
+        let left_without = |node: &NodeId| staying - usize::from(stays(node));
+
         let mut by_zone: BTreeMap<&Name, usize> = BTreeMap::new();
-        held.iter()
-            .filter_map(|node| self.zone(*node))
-            .for_each(|zone| *by_zone.entry(zone).or_default() += 1);
+        for zone in held.iter().filter_map(|node| self.zone(*node)) {
+            *by_zone.entry(zone).or_default() += 1;
+        }
 
         let in_zone = |node: NodeId| self.zone(node).and_then(|zone| by_zone.get(zone));
         let least = if scp_mutant::on("only-copy-dropped") { 0 } else { IMAGE_REPLICAS };
@@ -156,27 +160,27 @@ impl<'a> Copies<'a> {
     /// Returns the best node for a copy in addition to `chosen`. Prefers the zone with the fewest copies,
     /// then nodes that run VMs (which may need the image), then the most free disk space.
     fn best_beside(&self, chosen: &[NodeId]) -> Option<NodeId> {
-        let up = self.round.state.nodes.values().filter(|node| self.takes_copies(node));
-        let able =
-            up.filter(|node| !chosen.contains(&node.id) && !self.image.replicas.contains_key(&node.id));
+        let accepting = self.round.state.nodes.values().filter(|node| self.takes_copies(node));
+        let untried = accepting
+            .filter(|node| !chosen.contains(&node.id) && !self.image.replicas.contains_key(&node.id));
 
         let retried = self.round.state.nodes.values().filter(|node| {
             let failed = matches!(self.image.replicas.get(&node.id), Some(ReplicaStatus::Failed { .. }));
             let fit = self.takes_copies(node) && !chosen.contains(&node.id);
-            fit && failed && self.may_ask(node.id)
+            fit && failed && self.may_request(node.id)
         });
 
-        let best = able.chain(retried).min_by_key(|node| {
-            let runs_none = !node.profile.compute.runs_vms() || !node.schedulable;
+        let best = untried.chain(retried).min_by_key(|node| {
+            let runs_no_vms = !node.profile.compute.runs_vms() || !node.schedulable;
             let failed = self.image.replicas.contains_key(&node.id);
             let free = Reverse(self.round.state.free_on_system(node));
-            (failed, self.zone_mates(node.id, chosen), runs_none, free, node.id)
+            (failed, self.zone_mates(node.id, chosen), runs_no_vms, free, node.id)
         });
         best.map(|node| node.id)
     }
 
     /// Whether a copy can be requested on the node: none was requested yet, or it failed long enough ago.
-    fn may_ask(&self, node: NodeId) -> bool {
+    fn may_request(&self, node: NodeId) -> bool {
         match self.image.replicas.get(&node) {
             None => true,
             Some(ReplicaStatus::Held | ReplicaStatus::Assigned) => false,

@@ -113,9 +113,10 @@ impl Class {
         let within = chunk.entries.binary_search(&entry).expect("what is taken out was put in");
         chunk.entries.remove(within);
 
-        match chunk.entries.is_empty() {
-            true => drop(self.chunks.remove(at)),
-            false => chunk.recount(),
+        if chunk.entries.is_empty() {
+            self.chunks.remove(at);
+        } else {
+            chunk.recount();
         }
     }
 

@@ -53,12 +53,8 @@ pub(crate) fn trash<'a>(round: &Round<'_>, mut planned: impl Iterator<Item = &'a
 /// Plans the deletion of the images whose time is over. Disks that were created from one keep its data.
 pub(crate) fn expired_images<'a>(round: &Round<'a>) -> impl Iterator<Item = Command> + use<'a> {
     let now = round.view.now;
-    let expired = round
-        .state
-        .compute
-        .images
-        .values()
-        .filter(move |image| image.expires_at().is_some_and(|at| at <= now));
+    let images = round.state.compute.images.values();
+    let expired = images.filter(move |image| image.expires_at().is_some_and(|at| at <= now));
     expired.map(|image| Command::RetireImage(RetireImage { id: image.id }))
 }
 
@@ -90,10 +86,10 @@ fn oldest_on<'a>(
     now: Timestamp,
     helps: impl Fn(&TrashedCopy<'a>) -> bool,
 ) -> Option<&'a Resource> {
-    if state
+    let is_freeing_space = state
         .evictions_on(node)
-        .any(|eviction| eviction.takes.disk_mib > 0 && now.since_ms(eviction.since) < REMOVAL_MS_MAX)
-    {
+        .any(|eviction| eviction.takes.disk_mib > 0 && now.since_ms(eviction.since) < REMOVAL_MS_MAX);
+    if is_freeing_space {
         return None;
     }
 

@@ -64,11 +64,12 @@ impl<'r, 'a> Resident<'r, 'a> {
     /// Whether the application can start on the node. Always true for a stopped application.
     pub(crate) fn accepts(&self, node: &Node) -> bool {
         let Plan { round, app } = self.plan;
-        let is_unlucky = (app.status.failures.as_ref())
+        let failures = app.status.failures.as_ref();
+        let keeps_failing = failures
             .is_some_and(|failures| failures.node == node.id && failures.count >= FAILURES_BEFORE_MOVE);
-        let is_unlucky = is_unlucky
+        let is_unfit = keeps_failing
             || self.plan.evictions().any(|eviction| eviction.node == node.id && self.plan.is_stuck(eviction));
-        app.spec.power == Power::Stopped || !is_unlucky && can_move_to(round, app, self.template, node)
+        app.spec.power == Power::Stopped || (!is_unfit && can_move_to(round, app, self.template, node))
     }
 }
 
@@ -166,7 +167,7 @@ impl<'a> Plan<'_, 'a> {
         is_due
             && self.is_persistent(number)
             && !status.needs_staging(number)
-            && (has_begun() || self.has_data(number) && self.fits_alone(number))
+            && (has_begun() || (self.has_data(number) && self.fits_alone(number)))
     }
 
     /// Plans the next step of a release that takes over the files. `job` is the release command or the first
@@ -221,7 +222,7 @@ impl<'a> Plan<'_, 'a> {
         let is_leaving = self.must_leave(epoch, instance) || self.round.must_leave(Unit::Head(share), node);
         let must_stop = state.server_of(share) != Some(node.id)
             || self.is_sick(live, instance)
-            || is_leaving && self.can_move(template, share);
+            || (is_leaving && self.can_move(template, share));
         if must_stop && instance.draining_since.is_none() { Some(AppStep::Drain(epoch)) } else { None }
     }
 }

@@ -38,9 +38,10 @@ impl<'a> Plan<'_, 'a> {
             }
             ReleasePhase::Preparing if !runs(Job::Release) => Job::Release,
             ReleasePhase::Starting if self.app.spec.power == Power::Running => {
-                return match self.is_persistent(number) {
-                    true => self.take_over(board, number, Job::Web(0)),
-                    false => self.switch_over(board, number),
+                return if self.is_persistent(number) {
+                    self.take_over(board, number, Job::Web(0))
+                } else {
+                    self.switch_over(board, number)
                 };
             }
             _ => return None,

@@ -241,9 +241,12 @@ impl<'a> Rehearsal<'a> {
         }
 
         let unit = copies.of.unit();
-        let is_final = |replica: &Replica| match replica.node == self.node {
-            true => replica.is_removable || replica.is_unwanted || copies.of.resource.is_trashed(),
-            false => replica.has_everything || !self.is_left(replica.node),
+        let is_final = |replica: &Replica| {
+            if replica.node == self.node {
+                replica.is_removable || replica.is_unwanted || copies.of.resource.is_trashed()
+            } else {
+                replica.has_everything || !self.is_left(replica.node)
+            }
         };
 
         if copies.added == 0 && copies.present.iter().all(is_final) {

@@ -32,9 +32,10 @@ impl Round<'_> {
                 None if disk.is_leaving && state.promised_on(me, id) == 0 => is_news = true,
                 None => {
                     let since = *self.memory.missing_disks.entry(id).or_insert(self.world.observations);
-                    match self.world.observations >= since + MISSED_BY {
-                        true => is_news |= disk.faulty_since.is_none(),
-                        false => drop(seen.insert(id, disk.seen.clone())),
+                    if self.world.observations >= since + MISSED_BY {
+                        is_news |= disk.faulty_since.is_none();
+                    } else {
+                        seen.insert(id, disk.seen.clone());
                     }
                 }
             }

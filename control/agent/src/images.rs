@@ -62,10 +62,7 @@ impl Round<'_> {
 
             let since: Timestamp = *self.memory.unknown_images.entry(id).or_insert(now);
             let drop_at = since.plus_ms(UNKNOWN_IMAGE_MS);
-            match drop_at <= now {
-                true => self.drop_image(id),
-                false => self.wake(drop_at),
-            }
+            if drop_at <= now { self.drop_image(id) } else { self.wake(drop_at) }
         }
     }
 

@@ -183,10 +183,11 @@ impl Memory {
     pub(crate) fn note_force(&mut self, facts: &[Fact]) {
         for fact in facts {
             let Fact::Vm(fact) = fact else { continue };
-            match fact.was_forced {
-                true => self.forced.insert((fact.vm, fact.epoch)),
-                false => self.forced.remove(&(fact.vm, fact.epoch)),
-            };
+            if fact.was_forced {
+                self.forced.insert((fact.vm, fact.epoch));
+            } else {
+                self.forced.remove(&(fact.vm, fact.epoch));
+            }
         }
     }
 
@@ -347,13 +348,12 @@ impl Memory {
             let key = ReportKey::of(&report);
             let held = self.given.get(&key).filter(|(given, _)| *given == report);
             let due = held.map_or(now, |(_, at)| at.plus_ms(RESEND_MS)).max(now);
-            let again = match due == now && reports.len() < most {
-                true => {
-                    self.given.insert(key, (report.clone(), now));
-                    reports.push(report);
-                    now.plus_ms(RESEND_MS)
-                }
-                false => due,
+            let again = if due == now && reports.len() < most {
+                self.given.insert(key, (report.clone(), now));
+                reports.push(report);
+                now.plus_ms(RESEND_MS)
+            } else {
+                due
             };
             again_at = Some(again_at.map_or(again, |at: Timestamp| at.min(again)));
         }

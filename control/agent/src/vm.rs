@@ -208,13 +208,12 @@ pub(crate) fn stop_for_trash(state: &State, vm: &Vm, epoch: Epoch) -> Op {
 }
 
 pub(crate) fn power_off(state: &State, vm: &Vm, epoch: Epoch) -> Op {
-    match vm.control.task == Some(VmTask::HardReboot) {
-        true => Op::StopVm { vm: vm.id, epoch, generation: vm.generation, grace_ms: 0, reaction_ms: None },
+    if vm.control.task == Some(VmTask::HardReboot) {
+        Op::StopVm { vm: vm.id, epoch, generation: vm.generation, grace_ms: 0, reaction_ms: None }
+    } else {
         // Pass generation 0 to leave the VM's recorded generation unchanged. The new spec counts as applied
         // only once the VM starts with the new hardware.
-        false => {
-            Op::StopVm { vm: vm.id, epoch, generation: 0, grace_ms: grace_ms(state, vm), reaction_ms: None }
-        }
+        Op::StopVm { vm: vm.id, epoch, generation: 0, grace_ms: grace_ms(state, vm), reaction_ms: None }
     }
 }
 

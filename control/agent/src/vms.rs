@@ -14,12 +14,12 @@ use scp_model::{
 use crate::{
     memory::VmMemory,
     report,
-    round::{NewerIsHere, Round},
+    round::Round,
     vm::{self, Intent},
 };
 
 /// A VM placed on this node, with its observed state.
-struct Here<'a> {
+struct PlacedVm<'a> {
     vm: &'a Vm,
     epoch: Epoch,
     fact: Option<&'a VmFact>,
@@ -31,27 +31,28 @@ struct Here<'a> {
 impl<'a> Round<'a> {
     pub(crate) fn vms(&mut self) {
         let state = self.state;
-        let placed = state.vms_on(self.me).filter_map(|vm| Some((vm, vm.placement?.epoch)));
-        let placed: Vec<(&Vm, Epoch)> = placed.collect();
+        let vms = state.vms_on(self.me).filter_map(|vm| Some((vm, vm.placement?.epoch)));
+        let vms: Vec<(&Vm, Epoch)> = vms.collect();
         self.memory.vms.retain(|id, memory| {
             let vm = state.compute.vms.get(id);
             vm.and_then(|vm| vm.placement).is_some_and(|placement| placement.epoch == memory.epoch)
         });
 
-        for (vm, epoch) in placed {
+        for (vm, epoch) in vms {
             if self.is_departing(vm) {
                 continue;
             }
-            let Ok(fact) = self.instance(vm, epoch).map_err(|NewerIsHere| ()) else { continue };
+            // Leave the VM alone if this node has an instance with a newer epoch.
+            let Ok(fact) = self.instance(vm, epoch) else { continue };
 
             let me = self.me;
             self.memory.vms.entry(vm.id).or_insert_with(|| VmMemory::from_state(me, vm, epoch));
 
             let intent = self.intent(vm, fact);
-            let mut here = Here { vm, epoch, fact, intent, waits_for: None };
-            self.remember(&here);
-            here.waits_for = self.carry_out(&here);
-            self.tell_vm(&here);
+            let mut placed = PlacedVm { vm, epoch, fact, intent, waits_for: None };
+            self.track_runs(&placed);
+            placed.waits_for = self.execute_intent(&placed);
+            self.report_vm(&placed);
             self.report_cpu(vm, epoch, fact);
             if !self.is_arriving(vm) || matches!(intent, Intent::Rest | Intent::Leave) {
                 self.report_arrival(vm, epoch, fact);
@@ -81,15 +82,15 @@ impl<'a> Round<'a> {
     }
 
     /// Updates the VM's count of exits and its run time.
-    fn remember(&mut self, here: &Here<'_>) {
+    fn track_runs(&mut self, placed: &PlacedVm<'_>) {
         let me = self.me;
         let now = self.now;
-        let Some(memory) = self.memory.vms.get_mut(&here.vm.id) else { return };
+        let Some(memory) = self.memory.vms.get_mut(&placed.vm.id) else { return };
 
-        match here.intent {
-            Intent::Restart | Intent::Leave => memory.ended(me, here.vm.id, now),
+        match placed.intent {
+            Intent::Restart | Intent::Leave => memory.ended(me, placed.vm.id, now),
             // After a graceful stop, the failure count starts over.
-            Intent::Rest if here.vm.spec.power == Power::Stopped => memory.failures = 0,
+            Intent::Rest if placed.vm.spec.power == Power::Stopped => memory.failures = 0,
             Intent::Rest
             | Intent::Start
             | Intent::Resume
@@ -98,8 +99,8 @@ impl<'a> Round<'a> {
             | Intent::PowerOff
             | Intent::Stop
             | Intent::TellShutdown => {
-                let running = here.fact.filter(|fact| fact.run == RunState::Running);
-                if let Some(at) = running.and_then(|fact| memory.runs(here.vm, fact, now)) {
+                let running = placed.fact.filter(|fact| fact.run == RunState::Running);
+                if let Some(at) = running.and_then(|fact| memory.runs(placed.vm, fact, now)) {
                     self.wake(at);
                 }
             }
@@ -107,71 +108,72 @@ impl<'a> Round<'a> {
     }
 
     /// Issues the ops for the action that was chosen for the VM. Returns what the VM is waiting for, if anything.
-    fn carry_out(&mut self, here: &Here<'a>) -> Option<Text> {
-        match here.intent {
+    fn execute_intent(&mut self, placed: &PlacedVm<'a>) -> Option<Text> {
+        match placed.intent {
             Intent::Rest | Intent::Leave | Intent::TellShutdown => None,
             Intent::Stop => {
                 if self.caught_up && !scp_mutant::on("stop-forgotten") {
-                    self.ask(vm::stop(self.state, here.vm, here.epoch));
+                    self.ask(vm::stop(self.state, placed.vm, placed.epoch));
                 }
                 None
             }
             Intent::Reboot => {
                 if self.hold.is_none() {
-                    self.ask(vm::reboot(self.state, here.vm, here.epoch));
+                    self.ask(vm::reboot(self.state, placed.vm, placed.epoch));
                 }
                 None
             }
             Intent::PowerOff => {
                 if self.caught_up && self.hold.is_none() {
-                    self.ask(vm::power_off(self.state, here.vm, here.epoch));
+                    self.ask(vm::power_off(self.state, placed.vm, placed.epoch));
                 }
                 None
             }
             Intent::Restart if scp_mutant::on("restart-policy-ignored") => None,
             Intent::Restart => {
-                let restart_at = self.memory.vms.get(&here.vm.id).map(|memory| memory.restart_at);
+                let restart_at = self.memory.vms.get(&placed.vm.id).map(|memory| memory.restart_at);
                 match restart_at.filter(|at| *at > self.now) {
                     Some(at) => {
                         self.wake(at);
                         None
                     }
-                    None => self.begin(here),
+                    None => self.ensure_running(placed),
                 }
             }
-            Intent::Start | Intent::Resume | Intent::Refresh => self.begin(here),
+            Intent::Start | Intent::Resume | Intent::Refresh => self.ensure_running(placed),
         }
     }
 
-    fn begin(&mut self, here: &Here<'a>) -> Option<Text> {
-        if self.is_removing(Unit::Vm(here.vm.id)) {
+    /// Issues the op that starts or resumes the VM. Returns what the VM is waiting for, if anything.
+    fn ensure_running(&mut self, placed: &PlacedVm<'a>) -> Option<Text> {
+        if self.is_removing(Unit::Vm(placed.vm.id)) {
             return Some(texts::vm_waits_for_earlier_instance());
         }
 
         // A VM that has just migrated here is paused and its clients are waiting, so resume it even while
         // other starts on this node are blocked. Its volume heads queue its I/O until they are ready.
-        let is_urgent = here.intent == Intent::Resume && self.is_arriving(here.vm) && self.may_serve;
+        let is_urgent = placed.intent == Intent::Resume && self.is_arriving(placed.vm) && self.may_serve;
         if !is_urgent && let Some(hold) = &self.hold {
             return Some(hold.clone());
         }
 
         // Keep the CPU model of a running guest, so that the VM's definition still matches the driver's
         // record of it at the next start.
-        let running = here.fact.filter(|fact| matches!(fact.run, RunState::Running | RunState::Paused));
-        let cpu = running.and_then(|fact| self.cpu_of(here.vm, fact)).or_else(|| self.cpu_to_start());
-        let parts = match self.parts(here.vm, cpu) {
+        let running = placed.fact.filter(|fact| matches!(fact.run, RunState::Running | RunState::Paused));
+        let cpu = running.and_then(|fact| self.cpu_of(placed.vm, fact)).or_else(|| self.cpu_to_start());
+        let parts = match self.parts(placed.vm, cpu) {
             Ok(parts) => parts,
             Err(waits_for) => return Some(waits_for),
         };
 
-        if !is_urgent && let Some(waits_for) = self.unready_volume(here.vm.id) {
+        if !is_urgent && let Some(waits_for) = self.unready_volume(placed.vm.id) {
             return Some(waits_for);
         }
         if self.is_probing_kvm {
             return Some(texts::vm_waits_for_kvm_test());
         }
 
-        self.ask(Op::EnsureVm(Box::new(vm::order(here.vm, here.epoch, parts))));
+        self.ask(Op::EnsureVm(Box::new(vm::order(placed.vm, placed.epoch, parts))));
         None
     }
 
@@ -265,14 +267,14 @@ impl<'a> Round<'a> {
         })
     }
 
-    fn tell_vm(&mut self, here: &Here<'_>) {
-        let vm = here.vm;
-        if here.intent == Intent::TellShutdown {
-            self.queue_report(Report::VmShutdown { vm: vm.id, epoch: here.epoch });
+    fn report_vm(&mut self, placed: &PlacedVm<'_>) {
+        let vm = placed.vm;
+        if placed.intent == Intent::TellShutdown {
+            self.queue_report(Report::VmShutdown { vm: vm.id, epoch: placed.epoch });
             return;
         }
 
-        let (phase, message) = self.phase(here);
+        let (phase, message) = self.phase(placed);
         let message = message.map(report::message);
         let failures = self.memory.vms.get(&vm.id).map_or(0, |memory| memory.failures);
 
@@ -280,7 +282,7 @@ impl<'a> Round<'a> {
         // starts the guest again.
         let is_rebooting = self.memory.is_in_flight(vm.id, |op| matches!(op, Op::RebootVm { .. }));
         let status = &vm.status;
-        let observed_generation = match observed_generation(here) {
+        let observed_generation = match observed_generation(placed) {
             _ if is_rebooting => status.observed_generation,
             // Do not report a requested start as applied until the guest runs. Otherwise a VM that is still
             // starting would count as down.
@@ -288,45 +290,44 @@ impl<'a> Round<'a> {
             seen => seen,
         };
 
-        let shown = status.phase == phase
+        let is_reported = status.phase == phase
             && status.observed_generation == observed_generation
             && status.message == message
             && status.failures == failures;
-        if !shown {
+        if !is_reported {
             let vm = vm.id;
-            let epoch = here.epoch;
+            let epoch = placed.epoch;
             self.queue_report(Report::Vm { vm, epoch, observed_generation, phase, message, failures });
         }
     }
 
-    fn phase(&self, here: &Here<'_>) -> (VmPhase, Option<Text>) {
+    fn phase(&self, placed: &PlacedVm<'_>) -> (VmPhase, Option<Text>) {
         let starting =
-            self.memory.is_in_flight(here.vm.id, |op| matches!(op, Op::EnsureVm(_) | Op::RebootVm { .. }));
-        let failure = self.memory.failure(OpSubject::Unit(Unit::Vm(here.vm.id))).cloned();
-        let waits_for = here.waits_for.clone();
+            self.memory.is_in_flight(placed.vm.id, |op| matches!(op, Op::EnsureVm(_) | Op::RebootVm { .. }));
+        let failure = self.memory.failure(OpSubject::Unit(Unit::Vm(placed.vm.id))).cloned();
+        let waits_for = placed.waits_for.clone();
 
-        match here.intent {
-            Intent::Rest => match here.vm.spec.power {
+        match placed.intent {
+            Intent::Rest => match placed.vm.spec.power {
                 Power::Running => {
                     // Ignore the "forced off" flag of the previous stop while a start op is in progress. The
                     // guest can be observed as running before that op has cleared the flag.
-                    let is_started = self.memory.is_in_flight(here.vm.id, |op| matches!(op, Op::EnsureVm(_)));
-                    let forced = !is_started && self.memory.forced.contains(&(here.vm.id, here.epoch));
+                    let is_started =
+                        self.memory.is_in_flight(placed.vm.id, |op| matches!(op, Op::EnsureVm(_)));
+                    let forced = !is_started && self.memory.forced.contains(&(placed.vm.id, placed.epoch));
                     (VmPhase::Running, forced.then(texts::vm_rebooted_by_force))
                 }
                 Power::Stopped => {
                     let forced =
-                        here.fact.is_some_and(|fact| fact.was_forced) && !here.vm.control.is_stop_forced;
+                        placed.fact.is_some_and(|fact| fact.was_forced) && !placed.vm.control.is_stop_forced;
                     (VmPhase::Stopped, forced.then(texts::vm_switched_off_by_force))
                 }
             },
             Intent::Refresh | Intent::Reboot => (VmPhase::Running, failure.or(waits_for)),
             Intent::Stop | Intent::PowerOff => (VmPhase::Stopping, failure),
-            Intent::Start => match (&waits_for, starting || failure.is_some()) {
-                (Some(_), _) => (VmPhase::Bound, waits_for),
-                (None, true) => (VmPhase::Starting, failure),
-                (None, false) => (VmPhase::Bound, None),
-            },
+            Intent::Start if waits_for.is_some() => (VmPhase::Bound, waits_for),
+            Intent::Start if starting || failure.is_some() => (VmPhase::Starting, failure),
+            Intent::Start => (VmPhase::Bound, None),
             Intent::Restart if starting => (VmPhase::Starting, failure),
             Intent::Restart => {
                 let pause = || texts::vm_exited().semicolon(&texts::vm_is_restarted());
@@ -334,8 +335,8 @@ impl<'a> Round<'a> {
             }
             // This pause is not an error. The driver pauses a guest during its start until it is connected, and while a
             // disk grows or is reopened. An observation of such a pause can arrive after the op has ended.
-            Intent::Resume if starting || here.fact.is_some_and(|fact| fact.is_held) => {
-                match here.vm.status.phase {
+            Intent::Resume if starting || placed.fact.is_some_and(|fact| fact.is_held) => {
+                match placed.vm.status.phase {
                     VmPhase::Running => (VmPhase::Running, failure),
                     _ => (VmPhase::Starting, failure),
                 }
@@ -352,9 +353,9 @@ impl<'a> Round<'a> {
 }
 
 /// The generation up to which the spec has been applied.
-fn observed_generation(here: &Here<'_>) -> u64 {
-    match here.intent {
-        Intent::Rest | Intent::Leave => here.vm.generation,
+fn observed_generation(placed: &PlacedVm<'_>) -> u64 {
+    match placed.intent {
+        Intent::Rest | Intent::Leave => placed.vm.generation,
         Intent::Start
         | Intent::Restart
         | Intent::Resume
@@ -363,8 +364,8 @@ fn observed_generation(here: &Here<'_>) -> u64 {
         | Intent::PowerOff
         | Intent::Stop
         | Intent::TellShutdown => {
-            let seen = here.fact.map(|fact| fact.generation.min(here.vm.generation));
-            seen.unwrap_or(here.vm.status.observed_generation)
+            let seen = placed.fact.map(|fact| fact.generation.min(placed.vm.generation));
+            seen.unwrap_or(placed.vm.status.observed_generation)
         }
     }
 }

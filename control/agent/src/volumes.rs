@@ -49,10 +49,12 @@ impl Round<'_> {
 
         // A replica is checked for defects when its process starts. If it is neither running nor known to be
         // defective, as after a reboot, there is no result to report yet.
-        let checked = fact.filter(|fact| fact.is_running || fact.defect.is_some());
-        if let Some(defect) = checked.map(|fact| fact.defect).filter(|defect| *defect != replica.defect)
+        if let Some(fact) = fact
+            && (fact.is_running || fact.defect.is_some())
+            && fact.defect != replica.defect
             && replica.is_in_sync
         {
+            let defect = fact.defect;
             self.queue_report(Report::ReplicaChecked { volume: id, revision: status.revision, defect });
         }
 
@@ -60,10 +62,11 @@ impl Round<'_> {
         let storage = self.storage_order(id, volume, status);
 
         let file = fact.filter(|fact| fact.is_running).map(|fact| fact.file);
-        if let Some(storage) = file.map(|file| file.storage).filter(|storage| *storage != replica.storage)
-            && storage.format.is_some()
+        if let Some(file) = file
+            && file.storage != replica.storage
+            && file.storage.format.is_some()
         {
-            self.queue_report(Report::ReplicaStorage { volume: id, epoch, storage });
+            self.queue_report(Report::ReplicaStorage { volume: id, epoch, storage: file.storage });
         }
 
         // The damaged blocks may belong to the volume's base image. Repairing those needs an intact copy of
@@ -72,8 +75,10 @@ impl Round<'_> {
             self.images_needed.extend(self.state.base_image_of(id));
         }
 
-        let is_as_wanted = is_as_wanted && file.is_none_or(|file| has_received(file, storage));
-        if is_as_wanted && fact.is_some_and(|fact| fact.accepted == accepted) || !self.may_serve {
+        let is_up_to_date = is_as_wanted
+            && file.is_none_or(|file| has_received(file, storage))
+            && fact.is_some_and(|fact| fact.accepted == accepted);
+        if is_up_to_date || !self.may_serve {
             return;
         }
 
@@ -206,9 +211,9 @@ impl Round<'_> {
 
         let mut volumes = self.state.volumes_of(vm);
         let (volume, _) = volumes.find(|(volume, spec)| !is_ready(volume.id, spec.size_mib))?;
-        let why = [Unit::Head(volume.id), Unit::Replica(volume.id)].map(OpSubject::Unit);
-        let why = why.into_iter().find_map(|subject| self.memory.failure(subject));
-        let why = self.state.data_loss(volume.id).map(|loss| Text::of(&loss)).or(why.cloned());
+        let subjects = [Unit::Head(volume.id), Unit::Replica(volume.id)].map(OpSubject::Unit);
+        let failure = subjects.into_iter().find_map(|subject| self.memory.failure(subject));
+        let why = self.state.data_loss(volume.id).map(|loss| Text::of(&loss)).or(failure.cloned());
         Some(report::with_cause(texts::vm_waits_for_volume(&volume.name), why.as_ref()))
     }
 }
@@ -223,11 +228,12 @@ fn has_received(file: ReplicaFile, order: StorageOrder) -> bool {
 
 /// Whether the state already reflects the head's report.
 fn is_known(sync: &HeadSync, status: &VolumeStatus) -> bool {
-    let is_level = |node: &NodeId| status.replicas.get(node).is_none_or(|replica| replica.is_in_sync);
-    let mut in_sync = status.in_sync();
-    let lost = status.in_sync().filter(|node| sync.lost.contains(node)).count();
+    let is_in_sync = |node: &NodeId| status.replicas.get(node).is_none_or(|replica| replica.is_in_sync);
+
     // Reporting unreachable replicas changes the state only if another in-sync replica remains. Otherwise the
     // head has to wait for them.
-    let goes_on = in_sync.any(|node| !sync.lost.contains(&node));
-    sync.level.iter().all(is_level) && (lost == 0 || !goes_on)
+    let some_are_lost = status.in_sync().any(|node| sync.lost.contains(&node));
+    let some_remain = status.in_sync().any(|node| !sync.lost.contains(&node));
+    let has_loss_to_report = some_are_lost && some_remain;
+    sync.level.iter().all(is_in_sync) && !has_loss_to_report
 }

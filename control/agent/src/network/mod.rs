@@ -55,14 +55,10 @@ pub fn node_network(state: &State, me: NodeId) -> NodeNetwork {
         let builder = Builder { state, me, uplinks: &uplinks, router: Router::default() };
         network.routers.insert(number, builder.build(&domain));
 
+        let project = state.tenancy.projects.get(&domain.project);
         let tenant = network.tenants.entry(domain.project).or_insert_with(|| Tenant {
             routers: BTreeSet::new(),
-            allowed: state
-                .tenancy
-                .projects
-                .get(&domain.project)
-                .map(|project| project.egress.clone())
-                .unwrap_or_default(),
+            allowed: project.map(|project| project.egress.clone()).unwrap_or_default(),
             connections_max: CONNECTIONS_MAX,
         });
         tenant.routers.insert(number);
@@ -96,28 +92,45 @@ pub fn networks_here(state: &State, me: NodeId) -> Vec<(ResourceId, NetNumber)> 
 }
 
 fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
-    let vms = state.vms_on(me).chain(state.arrivals_on(me).map(|(vm, _)| vm));
-    let guests = vms.flat_map(|vm| state.ports_of(vm.id)).map(|(_, port)| port.network);
-    let instances = state.units_on(me).filter_map(|unit| match unit {
-        Unit::Instance(key) => Some(state.port_of_instance(state.instance(key)?)?.1.network),
-        Unit::Vm(_) | Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) => None,
-    });
-    let guests = guests.chain(instances);
+    let mut here: BTreeSet<ResourceId> = BTreeSet::new();
+    let network_of_port = |port: ResourceId| state.spec_of::<Port>(port).map(|port| port.network);
+
+    for vm in state.vms_on(me).chain(state.arrivals_on(me).map(|(vm, _)| vm)) {
+        here.extend(state.ports_of(vm.id).map(|(_, port)| port.network));
+    }
+    for unit in state.units_on(me) {
+        if let Unit::Instance(key) = unit
+            && let Some(instance) = state.instance(key)
+            && let Some((_, port)) = state.port_of_instance(instance)
+        {
+            here.insert(port.network);
+        }
+    }
+
+    for (_, export) in state.each::<IscsiExport>() {
+        if state.server_of(export.volume) == Some(me) {
+            here.extend(export.network);
+        }
+    }
+    for port in state.public_vip_ports() {
+        if state.duty(port, me).is_some() {
+            here.extend(network_of_port(port));
+        }
+    }
 
     // The node need not host a member of a public database, because every node runs a database proxy.
-    let public = state.each::<Database>().filter(|(_, database)| database.outside.is_some());
-    let entered = public.filter(|(resource, _)| state.duty(resource.id, me).is_some());
-    let forwarding = state.forwarding().filter(|(joined, _, _)| state.entrance(joined.id) == Some(me));
-    let forwarding = forwarding.filter_map(|(_, _, floating)| floating.forwards.first());
-    let forwarded = forwarding.filter_map(|forward| Some(state.spec_of::<Port>(forward.port)?.network));
-
-    let exports =
-        state.each::<IscsiExport>().filter(|(_, export)| state.server_of(export.volume) == Some(me));
-    let guests = guests.chain(exports.filter_map(|(_, export)| export.network));
-    let vips = state.public_vip_ports().filter(|port| state.duty(*port, me).is_some());
-    let guests = guests.chain(vips.filter_map(|port| Some(state.spec_of::<Port>(port)?.network)));
-    let here: BTreeSet<ResourceId> =
-        guests.chain(entered.filter_map(|(_, database)| database.network)).chain(forwarded).collect();
+    for (resource, database) in state.each::<Database>() {
+        if database.outside.is_some() && state.duty(resource.id, me).is_some() {
+            here.extend(database.network);
+        }
+    }
+    for (joined, _, floating) in state.forwarding() {
+        if state.entrance(joined.id) == Some(me)
+            && let Some(forward) = floating.forwards.first()
+        {
+            here.extend(network_of_port(forward.port));
+        }
+    }
 
     here.into_iter()
         .filter_map(|network| Domain::around(state, network))
@@ -194,7 +207,7 @@ impl Builder<'_> {
         let policies =
             self.router.policies.iter().chain(ports.filter_map(|port| port.filter.egress.as_ref()));
         self.router.groups = self.state.members_for(policies.flat_map(|policy| &policy.rules));
-        self.forward(domain);
+        self.add_forwards(domain);
         self.router
     }
 
@@ -228,7 +241,7 @@ impl Builder<'_> {
         let mut seen = BTreeSet::new();
         for pair in users.filter_map(|user| Port::of(&user.spec)).flat_map(|port| &port.options.address_pairs)
         {
-            if let Some(IpAddr::V4(address)) = self.delivered(network, pair.range)
+            if let Some(IpAddr::V4(address)) = self.routed_address(network, pair.range)
                 && !seen.insert(address)
             {
                 self.router.shared.insert(address);
@@ -259,8 +272,7 @@ impl Builder<'_> {
                 && !state.derived.instance_ports.contains_key(&id)
         };
 
-        let is_usable = |pair: &(IpRange, Mac)| {
-            let (range, mac) = *pair;
+        let is_usable = |&(range, mac): &(IpRange, Mac)| {
             state.outside_reason(&networks, range).is_none()
                 && (mac == own || index.macs.get(&(port.network, mac)).is_none_or(|id| is_idle(*id)))
         };
@@ -272,7 +284,7 @@ impl Builder<'_> {
     /// Returns the address of an allowed address pair if other nodes should route it to the port that lists
     /// the pair. `range` must be a single address in one of the network's subnets, and not be used by a VM,
     /// instance or service.
-    fn delivered(&self, network: ResourceId, range: IpRange) -> Option<IpAddr> {
+    fn routed_address(&self, network: ResourceId, range: IpRange) -> Option<IpAddr> {
         let state = self.state;
         let address =
             range.single().filter(|at| state.subnets_of(network).any(|subnet| subnet.range.contains(*at)))?;
@@ -289,7 +301,7 @@ impl Builder<'_> {
     }
 
     /// Adds the floating IPs that have port forwards, whether this node or another one answers for them.
-    fn forward(&mut self, domain: &Domain) {
+    fn add_forwards(&mut self, domain: &Domain) {
         let Some(joined) = domain.networks.first().map(|network| self.state.joined_by(*network)) else {
             return;
         };
@@ -334,19 +346,17 @@ impl Builder<'_> {
 
         let mut segment = Segment { subnets: subnets.collect(), ..Segment::default() };
         let key = ResourceKey { kind: Kind::Network, id: network };
-        for (resource, database) in
-            state.users_of(key).filter_map(|user| Some((user, Database::of(&user.spec)?)))
-        {
+        for resource in state.users_of(key) {
+            let Some(database) = Database::of(&resource.spec) else { continue };
             segment.services.extend(self.services(resource.id, database));
             if let Ok(name) = Name::new(format!("{}.db", resource.name)) {
-                self.router
-                    .names
-                    .push(DnsName { name, addresses: database.addresses.iter().copied().collect() });
+                let addresses = database.addresses.iter().copied().collect();
+                self.router.names.push(DnsName { name, addresses });
             }
         }
 
-        for (resource, volume) in state.users_of(key).filter_map(|user| Some((user, Volume::of(&user.spec)?)))
-        {
+        for resource in state.users_of(key) {
+            let Some(volume) = Volume::of(&resource.spec) else { continue };
             let Some(address) = volume.share.and_then(Share::open_address).map(IpAddr::V4) else {
                 continue;
             };
@@ -361,15 +371,16 @@ impl Builder<'_> {
         let exports = state.users_of(key).filter_map(|user| IscsiExport::of(&user.spec));
         segment.services.extend(exports.filter_map(|export| self.portal(export)));
 
-        for (resource, port) in state.users_of(key).filter_map(|user| Some((user, Port::of(&user.spec)?))) {
-            self.port(&mut segment, resource, port);
+        for resource in state.users_of(key) {
+            let Some(port) = Port::of(&resource.spec) else { continue };
+            self.add_port(&mut segment, resource, port);
             segment.services.extend(self.listeners(resource.id, port));
         }
 
         segment
     }
 
-    fn port(&mut self, segment: &mut Segment, resource: &Resource, port: &Port) {
+    fn add_port(&mut self, segment: &mut Segment, resource: &Resource, port: &Port) {
         let state = self.state;
         let vm = port.vm.and_then(|vm| state.compute.vms.get(&vm));
         let name = match vm {
@@ -397,7 +408,7 @@ impl Builder<'_> {
 
         let pairs = self.pairs(port, mac);
         if node == self.me {
-            self.floating_of_pairs(port.network, &pairs);
+            self.add_floating_of_pairs(port.network, &pairs);
 
             let filter = PortFilter {
                 is_disabled: state.is_port_disabled(port),
@@ -424,7 +435,8 @@ impl Builder<'_> {
             segment.elsewhere.push(RemotePort { mac, addresses, node });
             for (range, mac) in pairs {
                 let is_fixed = |at: &IpAddr| !matches!(at, IpAddr::V4(at) if self.router.shared.contains(at));
-                let addresses = self.delivered(port.network, range).into_iter().filter(is_fixed).collect();
+                let addresses =
+                    self.routed_address(port.network, range).into_iter().filter(is_fixed).collect();
                 segment.elsewhere.push(RemotePort { mac, addresses, node });
             }
         }
@@ -440,11 +452,11 @@ impl Builder<'_> {
             self.state.policy_of(id, port)
         };
 
-        let known = self.router.policies.iter().position(|known| *known == policy);
-        known.unwrap_or_else(|| {
-            self.router.policies.push(policy);
-            self.router.policies.len() - 1
-        })
+        if let Some(index) = self.router.policies.iter().position(|known| *known == policy) {
+            return index;
+        }
+        self.router.policies.push(policy);
+        self.router.policies.len() - 1
     }
 
     fn floating(&self, id: ResourceId, port: &Port) -> Option<Floating> {
@@ -461,9 +473,9 @@ impl Builder<'_> {
 
     /// Handles ports that only reserve an address, such as a virtual IP. Such a port's floating IP is routed
     /// to the guest that lists the reserved address as an allowed address pair.
-    fn floating_of_pairs(&mut self, network: ResourceId, pairs: &BTreeSet<(IpRange, Mac)>) {
+    fn add_floating_of_pairs(&mut self, network: ResourceId, pairs: &BTreeSet<(IpRange, Mac)>) {
         let addresses: BTreeSet<IpAddr> =
-            pairs.iter().filter_map(|(range, _)| self.delivered(network, *range)).collect();
+            pairs.iter().filter_map(|(range, _)| self.routed_address(network, *range)).collect();
 
         let floating = |address: IpAddr| {
             let id = self.state.derived.resources.addresses.get(&(network, address))?.id;

@@ -17,9 +17,12 @@ const ALL_HOURS: u64 = (1 << 24) - 1;
 
 /// Splits a schedule into the name of its time zone and its fields.
 pub fn split_zone(schedule: &str) -> (Option<&str>, &str) {
-    let split =
-        schedule.trim_start().strip_prefix(ZONE_PREFIX).and_then(|rest| rest.split_once(char::is_whitespace));
-    split.map_or((None, schedule), |(zone, fields)| (Some(zone), fields))
+    if let Some(rest) = schedule.trim_start().strip_prefix(ZONE_PREFIX)
+        && let Some((zone, fields)) = rest.split_once(char::is_whitespace)
+    {
+        return (Some(zone), fields);
+    }
+    (None, schedule)
 }
 
 /// Prefixes a schedule with its time zone, if one is given.
@@ -83,12 +86,12 @@ impl FromStr for Schedule {
             return Err(texts::not_schedule_write_minute_hour(&format!("{text:?}")).into());
         };
 
-        let weekdays = field(weekday, "weekday", 0..=7, &WEEKDAYS)?;
+        let weekdays = parse_field(weekday, "weekday", 0..=7, &WEEKDAYS)?;
         Ok(Self {
-            minutes: field(minute, "minute", 0..=59, &[])?,
-            hours: field(hour, "hour", 0..=23, &[])?,
-            days: field(day, "day", 1..=31, &[])?,
-            months: field(month, "month", 1..=12, &MONTHS)?,
+            minutes: parse_field(minute, "minute", 0..=59, &[])?,
+            hours: parse_field(hour, "hour", 0..=23, &[])?,
+            days: parse_field(day, "day", 1..=31, &[])?,
+            months: parse_field(month, "month", 1..=12, &MONTHS)?,
             // Cron accepts both 0 and 7 for Sunday, so copy bit 7 to bit 0.
             weekdays: weekdays | weekdays >> 7,
             is_either_day: !day.starts_with('*') && !weekday.starts_with('*'),
@@ -96,7 +99,8 @@ impl FromStr for Schedule {
     }
 }
 
-fn field(text: &str, what: &str, range: RangeInclusive<u8>, names: &[&str]) -> Result<u64, String> {
+/// Parses one field into a bit set. `names` stand for the numbers from the start of `range`.
+fn parse_field(text: &str, what: &str, range: RangeInclusive<u8>, names: &[&str]) -> Result<u64, String> {
     let least = *range.start();
     let most = *range.end();
     let wrong = || String::from(texts::no_valid_use_numbers_from(&format!("{text:?}"), &what, &least, &most));
@@ -122,7 +126,9 @@ fn field(text: &str, what: &str, range: RangeInclusive<u8>, names: &[&str]) -> R
         if step == 0 || first > last {
             return Err(wrong());
         }
-        (first..=last).step_by(step).for_each(|value| bits |= 1 << value);
+        for value in (first..=last).step_by(step) {
+            bits |= 1 << value;
+        }
     }
     Ok(bits)
 }
@@ -154,10 +160,11 @@ impl Schedule {
         let has_bit = |bits: u64, value: u8| bits >> value & 1 == 1;
         let day = has_bit(self.days, at.day());
         let weekday = has_bit(self.weekdays, at.weekday().number_days_from_sunday());
+        let is_day = if self.is_either_day { day || weekday } else { day && weekday };
         has_bit(self.minutes, at.minute())
             && has_bit(self.hours, at.hour())
             && has_bit(self.months, at.month().into())
-            && if self.is_either_day { day || weekday } else { day && weekday }
+            && is_day
     }
 }
 

@@ -103,9 +103,10 @@ impl Approval {
 
     /// Whether the approval still appears in lists. An emergency access remains listed for a while after it has ended.
     pub fn is_listed(&self, now: Timestamp) -> bool {
-        match self.is_emergency {
-            true => now.since_ms(self.requested_at) < EMERGENCY_REPORTED_MS,
-            false => now < self.expires_at,
+        if self.is_emergency {
+            now.since_ms(self.requested_at) < EMERGENCY_REPORTED_MS
+        } else {
+            now < self.expires_at
         }
     }
 }

@@ -223,9 +223,10 @@ fn unavailable(facts: &Facts, problems: &[String], working: &str) -> String {
     let up = facts.voters_up();
     let all = facts.voters();
     let needed = facts.quorum();
-    let cause = match up >= needed {
-        true => "this node reaches no leader (an election is in progress, or the node is cut off)".to_owned(),
-        false => format!("{up} of {all} voters up, {needed} needed for a quorum"),
+    let cause = if up >= needed {
+        "this node reaches no leader (an election is in progress, or the node is cut off)".to_owned()
+    } else {
+        format!("{up} of {all} voters up, {needed} needed for a quorum")
     };
     format!("Unavailable: {}. {working}Changes and failovers wait.", [problems, &[cause]].concat().join(", "))
 }

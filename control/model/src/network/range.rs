@@ -43,9 +43,10 @@ impl IpRange {
     /// Creates a range from its first address.
     pub fn new(first: IpAddr, prefix: u8) -> Result<Self, RangeError> {
         let range = Self::around(first, prefix)?;
-        match range.first == first {
-            true => Ok(range),
-            false => Err(RangeError::BitsBehindPrefix { address: first, prefix, range }),
+        if range.first == first {
+            Ok(range)
+        } else {
+            Err(RangeError::BitsBehindPrefix { address: first, prefix, range })
         }
     }
 
@@ -123,9 +124,10 @@ impl From<IpAddr> for IpRange {
 
 /// The address with this number, or the last one: a decoded range can have bits behind its prefix.
 fn address_of(is_ipv4: bool, number: u128) -> IpAddr {
-    match is_ipv4 {
-        true => IpAddr::V4(u32::try_from(number).unwrap_or(u32::MAX).into()),
-        false => IpAddr::V6(number.into()),
+    if is_ipv4 {
+        IpAddr::V4(u32::try_from(number).unwrap_or(u32::MAX).into())
+    } else {
+        IpAddr::V6(number.into())
     }
 }
 

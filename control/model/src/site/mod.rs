@@ -82,9 +82,10 @@ pub fn check_url_path(path: &str) -> Result<(), String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._~".contains(c);
     let is_segment = |segment: &str| !matches!(segment, "" | "." | "..") && segment.chars().all(is_plain);
     let segments = path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment));
-    match path.is_empty() || segments && path.len() <= 200 {
-        true => Ok(()),
-        false => Err(format!("{path:?} is not a path such as /market: use letters, digits and -._~")),
+    if path.is_empty() || segments && path.len() <= 200 {
+        Ok(())
+    } else {
+        Err(format!("{path:?} is not a path such as /market: use letters, digits and -._~"))
     }
 }
 

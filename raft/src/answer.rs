@@ -24,11 +24,11 @@ type Snapshot = openraft::alias::SnapshotOf<Types, crate::snapshot::SnapshotFile
 impl Core {
     /// Executes a peer's request. Never fails: a refusal is a response.
     pub(crate) async fn answer(&self, from: NodeId, request: Request) -> Response {
-        self.carry_out(from, request).await.unwrap_or_else(Response::Refused)
+        self.execute(from, request).await.unwrap_or_else(Response::Refused)
     }
 
-    async fn carry_out(&self, from: NodeId, request: Request) -> Result<Response, Refusal> {
-        if let Some(claimed) = speaker(&request).filter(|&claimed| claimed != from) {
+    async fn execute(&self, from: NodeId, request: Request) -> Result<Response, Refusal> {
+        if let Some(claimed) = claimed_sender(&request).filter(|&claimed| claimed != from) {
             return Err(Refusal::Invalid(format!("node {from} speaks for {claimed}")));
         }
 
@@ -37,11 +37,11 @@ impl Core {
             Request::Append(append) => self.append(append).await,
             // Box the future of the rare requests. Nearly all requests are appends, which would otherwise pay
             // for copying that larger future.
-            other => Box::pin(self.carry_out_seldom(from, other)).await,
+            other => Box::pin(self.execute_rare(from, other)).await,
         }
     }
 
-    async fn carry_out_seldom(&self, from: NodeId, request: Request) -> Result<Response, Refusal> {
+    async fn execute_rare(&self, from: NodeId, request: Request) -> Result<Response, Refusal> {
         match request {
             Request::Append(append) => self.append(append).await,
             Request::Vote(canvass) => self.vote(canvass).await,
@@ -50,19 +50,19 @@ impl Core {
                 self.lease.transfer();
                 let request = TransferLeaderRequest::new(leader.into(), to, last.map(LogId::from));
                 let answer = self.raft.handle_transfer_leader(request).await.map_err(|_| Refusal::Stopped)?;
-                Ok(Response::Transfer(transferred(answer)))
+                Ok(Response::Transfer(transfer_answer(answer)))
             }
             Request::SnapshotOffer { leader, offer } => self.offered(leader, offer).await,
             Request::SnapshotChunk { leader, offer, offset, bytes } => {
-                self.follows(leader)?;
+                self.check_leader(leader)?;
                 let snapshots = self.applier.snapshots();
                 let received =
                     self.applier.worker().run(move || snapshots.received(offer, offset, &bytes)).await;
-                let there = received
+                let next_offset = received
                     .map_err(|_| Refusal::Stopped)?
                     .map_err(|error| Refusal::Disk(error.to_string()))?;
                 // `None` means that this node has no part of the snapshot, so the sender must restart at offset 0.
-                Ok(Response::SnapshotAt(there.unwrap_or(0)))
+                Ok(Response::SnapshotAt(next_offset.unwrap_or(0)))
             }
             Request::SnapshotInstall { leader, offer } => self.install(leader, offer).await,
             Request::ReadIndex => self.read_index().await.map(Response::ReadIndex),
@@ -81,9 +81,10 @@ impl Core {
     pub(crate) async fn current_vote(&self) -> Result<(Vote, bool), Refusal> {
         let state = self.raft.with_raft_state(|state| (*state.vote_ref(), state.server_state)).await;
         let (vote, role) = state.map_err(|_| Refusal::Stopped)?;
-        let is_leased = match role == ServerState::Leader {
-            true => !self.silence.is_silent(),
-            false => vote.committed && self.lease.end().is_some_and(|end| Instant::now() < end),
+        let is_leased = if role == ServerState::Leader {
+            !self.silence.is_silent()
+        } else {
+            vote.committed && self.lease.end().is_some_and(|end| Instant::now() < end)
         };
         Ok((vote, is_leased))
     }
@@ -95,13 +96,13 @@ impl Core {
         let last = self.log.last();
         let granted =
             !is_leased && canvass.last.map(LogId::from) >= last && Vote::from(canvass.ballot) >= vote;
-        Ok(voted(VoteResponse::new(vote, last, granted)))
+        Ok(vote_response(VoteResponse::new(vote, last, granted)))
     }
 
     async fn vote(&self, canvass: Canvass) -> Result<Response, Refusal> {
         let (vote, is_leased) = self.current_vote().await?;
         if is_leased && !canvass.transfer {
-            return Ok(voted(VoteResponse::new(vote, self.log.last(), false)));
+            return Ok(vote_response(VoteResponse::new(vote, self.log.last(), false)));
         }
 
         let request = VoteRequest {
@@ -111,7 +112,7 @@ impl Core {
             // was checked above. openraft still compares the terms and the logs.
             leadership_transfer_from: Some(vote),
         };
-        self.raft.vote(request).await.map(voted).map_err(|_| Refusal::Stopped)
+        self.raft.vote(request).await.map(vote_response).map_err(|_| Refusal::Stopped)
     }
 
     async fn append(&self, append: Append) -> Result<Response, Refusal> {
@@ -138,7 +139,7 @@ impl Core {
     }
 
     /// Snapshots are accepted only from the leader that this node follows, or a newer one.
-    fn follows(&self, leader: Ballot) -> Result<(), Refusal> {
+    fn check_leader(&self, leader: Ballot) -> Result<(), Refusal> {
         let known = self.raft.metrics().borrow_watched().vote;
         if Vote::from(leader) >= known {
             return Ok(());
@@ -147,15 +148,16 @@ impl Core {
     }
 
     async fn offered(&self, leader: Ballot, offer: Offer) -> Result<Response, Refusal> {
-        self.follows(leader)?;
+        self.check_leader(leader)?;
         let snapshots = self.applier.snapshots();
-        let there = self.applier.worker().run(move || snapshots.offered(offer)).await;
-        let there = there.map_err(|_| Refusal::Stopped)?.map_err(|error| Refusal::Disk(error.to_string()))?;
-        Ok(Response::SnapshotAt(there))
+        let offset = self.applier.worker().run(move || snapshots.offered(offer)).await;
+        let offset =
+            offset.map_err(|_| Refusal::Stopped)?.map_err(|error| Refusal::Disk(error.to_string()))?;
+        Ok(Response::SnapshotAt(offset))
     }
 
     async fn install(&self, leader: Ballot, offer: Offer) -> Result<Response, Refusal> {
-        self.follows(leader)?;
+        self.check_leader(leader)?;
         let snapshots = self.applier.snapshots();
         let file = self.applier.worker().run(move || snapshots.complete(offer)).await;
         let file = file.map_err(|_| Refusal::Stopped)?.map_err(|error| Refusal::Disk(error.to_string()))?;
@@ -168,7 +170,7 @@ impl Core {
 }
 
 /// The node that the request claims to come from.
-fn speaker(request: &Request) -> Option<NodeId> {
+fn claimed_sender(request: &Request) -> Option<NodeId> {
     match request {
         Request::Append(append) => Some(append.leader.candidate),
         Request::Vote(canvass) | Request::PreVote(canvass) => Some(canvass.ballot.candidate),
@@ -180,7 +182,7 @@ fn speaker(request: &Request) -> Option<NodeId> {
     }
 }
 
-fn voted(response: VoteResponse<Types>) -> Response {
+fn vote_response(response: VoteResponse<Types>) -> Response {
     Response::Vote {
         ballot: response.vote.into(),
         granted: response.vote_granted,
@@ -188,7 +190,7 @@ fn voted(response: VoteResponse<Types>) -> Response {
     }
 }
 
-fn transferred(answer: Result<(), TransferLeaderError<Types>>) -> TransferAnswer {
+fn transfer_answer(answer: Result<(), TransferLeaderError<Types>>) -> TransferAnswer {
     match answer {
         Ok(()) => TransferAnswer::Accepted,
         Err(TransferLeaderError::VoteChanged { expected, actual }) => {

@@ -163,9 +163,10 @@ impl Core {
 
     /// On the leader, returns the index that a read must see, confirmed by a quorum.
     pub(crate) async fn read_index(&self) -> Result<u64, Refusal> {
-        let policy = match scp_mutant::on("lease-without-margin") {
-            true => ReadPolicy::LeaseRead,
-            false => ReadPolicy::ReadIndex,
+        let policy = if scp_mutant::on("lease-without-margin") {
+            ReadPolicy::LeaseRead
+        } else {
+            ReadPolicy::ReadIndex
         };
 
         let wait = self.log.delays().extend(self.config.election_timeout_max);

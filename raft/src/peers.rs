@@ -128,10 +128,10 @@ impl Client {
         let mut first = pin!(attempt(self.call_timeout()));
         let mut repeats = FuturesUnordered::new();
         loop {
-            let pause = match unanswered_since.elapsed() < self.config.patience_max() {
-                true => (self.config.heartbeat_timeout / 2 + self.delays.round_trip() / 8)
-                    .min(self.config.heartbeat),
-                false => self.config.heartbeat,
+            let pause = if unanswered_since.elapsed() < self.config.patience_max() {
+                (self.config.heartbeat_timeout / 2 + self.delays.round_trip() / 8).min(self.config.heartbeat)
+            } else {
+                self.config.heartbeat
             };
 
             let repeated = async {

@@ -222,11 +222,12 @@ impl Pulse {
 
     /// When a peer's next heartbeat is due, given when the last one that it answered was sent.
     fn due_to(&self, answered_at: Instant, config: &Config) -> Instant {
-        match self.beaten_at.duration_since(answered_at) < config.patience_max() {
-            true => (answered_at + config.heartbeat).max(self.beaten_at + config.heartbeat_timeout),
+        if self.beaten_at.duration_since(answered_at) < config.patience_max() {
+            (answered_at + config.heartbeat).max(self.beaten_at + config.heartbeat_timeout)
+        } else {
             // The peer has been silent for longer than any election timeout, so fast retries cannot prevent
             // an election. Use the normal interval.
-            false => self.beaten_at + config.heartbeat,
+            self.beaten_at + config.heartbeat
         }
     }
 }

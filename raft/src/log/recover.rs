@@ -110,7 +110,7 @@ pub(crate) fn recover(
         let scan = Scan { name: &name, bytes: &bytes, head: &head, void_from };
         let found = scan.run(&mut replay)?;
         if Some(sequence) == last {
-            replay.cut = mend(&*file, &bytes, &found)?;
+            replay.cut = repair_tail(&*file, &bytes, &found)?;
         }
         next_group = Some(found.next_group);
         segments.push(ReadSegment { file, head, size, end: found.end as u64, index_max: found.index_max });
@@ -133,6 +133,7 @@ fn read_head(name: &str, bytes: &[u8]) -> Result<SegmentHead, LogError> {
     })
 }
 
+/// The result of scanning one segment.
 struct Found {
     /// The offset at which the groups end.
     end: usize,
@@ -181,13 +182,13 @@ impl Scan<'_> {
             found.next_group += 1;
         }
 
-        self.judge_tail(&mut found)?;
+        self.check_tail(&mut found)?;
         Ok(found)
     }
 
     /// Decides whether the data after the last good group is an unfinished write, which is dropped, or
     /// corruption.
-    fn judge_tail(&self, found: &mut Found) -> Result<(), LogError> {
+    fn check_tail(&self, found: &mut Found) -> Result<(), LogError> {
         let tail = &self.bytes[found.end..];
         let sealed = parse_seal(self.head.salt, tail).is_some_and(|number| number + 1 == found.next_group);
         found.torn = !sealed && tail.iter().take(GROUP_HEAD_BYTES).any(|&byte| byte != 0);
@@ -211,12 +212,12 @@ impl Scan<'_> {
 /// Truncates the log after the last valid record group, and rewrites that group to make it durable. After a
 /// killed process or a failed sync, the group may exist only in the page cache, yet openraft treats what it
 /// reads as durable. Only the start of an unfinished write is erased, because the rest cannot be parsed
-/// without it.
-fn mend(file: &dyn DiskFile, bytes: &[u8], found: &Found) -> Result<bool, LogError> {
+/// without it. Returns whether there was such a write.
+fn repair_tail(file: &dyn DiskFile, bytes: &[u8], found: &Found) -> Result<bool, LogError> {
     let from = found.last_group_at.unwrap_or(found.end);
-    let mut end = bytes[from..found.end].to_vec();
-    end.resize(end.len() + clear_behind(found.end as u64, bytes.len() as u64), 0);
-    file.write_at(from as u64, &end)?;
+    let mut tail = bytes[from..found.end].to_vec();
+    tail.resize(tail.len() + clear_behind(found.end as u64, bytes.len() as u64), 0);
+    file.write_at(from as u64, &tail)?;
     file.sync()?;
     Ok(found.torn)
 }

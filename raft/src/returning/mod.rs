@@ -250,13 +250,14 @@ impl Core {
     /// Ensures that this node casts no conflicting vote in `ballot` or an earlier election, in which it may
     /// have voted before it lost part of its log.
     async fn promise(&self, me: NodeId, ballot: Ballot, others: &BTreeSet<NodeId>) {
-        let ballot = match ballot.candidate == me {
-            false => Ballot { won: false, ..ballot },
+        let ballot = if ballot.candidate == me {
             // This node was itself the candidate, and must not resume that election, so vote for another node in the next term.
-            true => match others.first() {
+            match others.first() {
                 Some(other) => Ballot { term: ballot.term + 1, candidate: *other, won: false },
                 None => return,
-            },
+            }
+        } else {
+            Ballot { won: false, ..ballot }
         };
 
         // These calls fail only when openraft stops, and then this node is shutting down.

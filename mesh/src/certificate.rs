@@ -165,9 +165,10 @@ fn is_signed_by(leaf: &X509Certificate<'_>, authority: &X509Certificate<'_>) -> 
 /// The public key of an authority, whatever its kind.
 pub(crate) fn authority_key(der: &[u8]) -> Result<Vec<u8>, CertificateError> {
     let parsed = parse(der)?;
-    match parsed.is_ca() {
-        true => Ok(parsed.public_key().subject_public_key.data.to_vec()),
-        false => Err(CertificateError::NotAnAuthority),
+    if parsed.is_ca() {
+        Ok(parsed.public_key().subject_public_key.data.to_vec())
+    } else {
+        Err(CertificateError::NotAnAuthority)
     }
 }
 

@@ -205,9 +205,10 @@ pub(super) fn unpacker() -> Decompressor<'static> {
 fn encode(circle: Circle, message: &ChitchatMessage, packer: &mut Compressor) -> Bytes {
     let mut plain = Vec::with_capacity(message.serialized_len());
     message.serialize(&mut plain);
-    let (form, content) = match plain.len() <= SMALL_BYTES {
-        true => (PLAIN, plain),
-        false => (PACKED, packer.compress(&plain).expect("compressing in memory does not fail")),
+    let (form, content) = if plain.len() <= SMALL_BYTES {
+        (PLAIN, plain)
+    } else {
+        (PACKED, packer.compress(&plain).expect("compressing in memory does not fail"))
     };
     [&[VERSION][..], &circle.to_bytes(), &[form], &content].concat().into()
 }

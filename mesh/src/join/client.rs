@@ -153,8 +153,8 @@ impl<'a> Session<'a> {
             clock: config.clock.now(),
         };
 
-        let said = self.ask(&Ask::Join(Box::new(request)), JOIN_TIMEOUT).await;
-        let reply = match said.map_err(|why| JoinError::NoAnswer { address: config.address, why })?? {
+        let response = self.ask(&Ask::Join(Box::new(request)), JOIN_TIMEOUT).await;
+        let reply = match response.map_err(|why| JoinError::NoAnswer { address: config.address, why })?? {
             Say::Joined(reply) => *reply,
             Say::Examined { .. } => return Err(self.bad_reply("it answered another question")),
         };
@@ -171,9 +171,9 @@ impl<'a> Session<'a> {
 
         let began = self.config.clock.now();
         let began_at = Instant::now();
-        let said = self.ask(&ask, EXAMINE_TIMEOUT).await;
+        let response = self.ask(&ask, EXAMINE_TIMEOUT).await;
         let unreachable = |why| JoinError::Unreachable { address: self.config.address, why };
-        match said.map_err(unreachable)?? {
+        match response.map_err(unreachable)?? {
             Say::Examined { clock, seen_at } => {
                 let half_way = u64::try_from(began_at.elapsed().as_millis() / 2).unwrap_or(u64::MAX);
                 clocks(began.plus_ms(half_way), clock)?;
@@ -186,7 +186,7 @@ impl<'a> Session<'a> {
     /// Sends a request of the join protocol. The outer error says why there was no response; the inner error
     /// is the city's refusal.
     async fn ask(&self, ask: &Ask, within: Duration) -> Result<Result<Say, JoinRefusal>, String> {
-        let asking = async {
+        let exchange = async {
             let frame = scp_codec::encode(wire::VERSION, ask).map_err(|error| error.to_string())?;
             let (mut send, mut receive) =
                 self.connection.open_bi().await.map_err(|error| error.to_string())?;
@@ -197,12 +197,12 @@ impl<'a> Session<'a> {
             scp_codec::from_payload(&payload).map_err(|error| error.to_string())
         };
 
-        match timeout(within, asking).await {
+        match timeout(within, exchange).await {
             Ok(Err(why)) => match self.connection.close_reason() {
                 Some(reason) => Err(reason.to_string()),
                 None => Err(why),
             },
-            Ok(said) => said,
+            Ok(response) => response,
             Err(_) => Err(format!("nothing within {} s", within.as_secs())),
         }
     }

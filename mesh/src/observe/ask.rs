@@ -24,7 +24,7 @@ pub const SUBJECTS_MAX: usize = 1_000;
 
 /// Extra time for the remaining observers to respond once their responses can no longer change the verdict,
 /// so that the recorded evidence is more complete.
-const LAST_CALL: Duration = Duration::from_millis(20);
+const GRACE_PERIOD: Duration = Duration::from_millis(20);
 
 /// Asks how long each of these nodes has been silent (probe channel, leader to observer).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,19 +65,19 @@ impl Observer {
 
         // Skip observers that have been silent for longer than the timeout, because they would not respond
         // now either.
-        let is_there =
+        let may_respond =
             |node: NodeId| self.silence(node).is_none_or(|silence| u128::from(silence) < timeout.as_millis());
-        let there = evidence.iter().enumerate().filter(|(_, (observer, _))| is_there(*observer));
+        let reachable = evidence.iter().enumerate().filter(|(_, (observer, _))| may_respond(*observer));
         let mut answers: FuturesUnordered<_> =
-            there.map(|(at, (observer, _))| self.ask_one(at, *observer, subject, timeout)).collect();
+            reachable.map(|(at, (observer, _))| self.ask_one(at, *observer, subject, timeout)).collect();
         let asked = answers.len();
 
-        let mut until = Instant::now() + timeout;
-        while let Ok(Some((at, silence))) = timeout_at(until, answers.next()).await {
+        let mut deadline = Instant::now() + timeout;
+        while let Ok(Some((at, silence))) = timeout_at(deadline, answers.next()).await {
             let (_, observed_silence) = &mut evidence[at];
             *observed_silence = silence;
             if is_settled(&evidence, asked) {
-                until = until.min(Instant::now() + LAST_CALL);
+                deadline = deadline.min(Instant::now() + GRACE_PERIOD);
             }
         }
 

@@ -290,12 +290,11 @@ struct Duties {
 fn duties_of(us: NodeId, watchlist: &Watchlist, before: Duties) -> Duties {
     let Watchlist { seats, leader } = watchlist;
     let cell = choose::neighbours(us, seats);
-    let (watches, tells, cell) = match cell.iter().copied().eq(&before.cell) {
-        true => (before.watches, before.tells, before.cell),
-        false => {
-            let tells = choose::in_turn(&before.tells, choose::observers_among(us, &cell));
-            (watches_of(us, &cell), tells, cell.into_iter().cloned().collect())
-        }
+    let (watches, tells, cell) = if cell.iter().copied().eq(&before.cell) {
+        (before.watches, before.tells, before.cell)
+    } else {
+        let tells = choose::in_turn(&before.tells, choose::observers_among(us, &cell));
+        (watches_of(us, &cell), tells, cell.into_iter().cloned().collect())
     };
 
     let is_down = cell.iter().any(|seat| seat.node == us && !seat.is_up);

@@ -83,13 +83,19 @@ fn note(change: impl FnOnce(&mut Trail)) {
 
 pub fn note_caller(call: &Call) {
     let visitor = if matches!(call.identity, Identity::Visitor(_)) { Some(call.who()) } else { None };
-    note(|trail| (trail.actor, trail.visitor) = (Some(call.actor()), visitor));
+    note(|trail| {
+        trail.actor = Some(call.actor());
+        trail.visitor = visitor;
+    });
 }
 
 /// Records that the caller is a user of another city. Called before the treaty is checked, so that a refused
 /// request is audited too.
 pub(super) fn note_visitor(who: String) {
-    note(|trail| (trail.actor, trail.visitor) = (Some(Actor::User(NOBODY, None)), Some(who)));
+    note(|trail| {
+        trail.actor = Some(Actor::User(NOBODY, None));
+        trail.visitor = Some(who);
+    });
 }
 
 pub(super) fn note_denial(scope: Scope) {
@@ -121,7 +127,7 @@ pub async fn observed(
     }
     let Some(actor) = trail.actor else { return response };
 
-    let who = trail.visitor.map(|who| short(&who, NAME_CHARACTERS_MAX));
+    let who = trail.visitor.map(|who| truncate(&who, NAME_CHARACTERS_MAX));
     let failure = Some(reason(&server, &response));
     let record = |attempt, subject| RecordAttempt {
         attempt,
@@ -137,11 +143,8 @@ pub async fn observed(
         let is_refused = status.is_client_error() && status != StatusCode::FAILED_DEPENDENCY;
         let mut writes = Vec::new();
         for (index, subject) in trail.accesses {
-            writes.push(write(
-                server.shared.cluster.clone(),
-                actor,
-                record(Attempt::Access { index, is_refused }, subject),
-            ));
+            let access = record(Attempt::Access { index, is_refused }, subject);
+            writes.push(write(server.shared.cluster.clone(), actor, access));
         }
         join_all(writes).await;
     } else if is_denied && !trail.is_rejected {
@@ -149,9 +152,9 @@ pub async fn observed(
             Actor::User(user, _) if user != NOBODY => Subject::User(user),
             _ => Subject::City,
         };
-        let request = Attempt::Request(short(&format!("{method} {}", uri.path()), TEXT_CHARACTERS_MAX));
-        limited(&server, Class::Denial, actor, record(request, trail.project.map_or(own, Subject::Project)))
-            .await;
+        let request = Attempt::Request(truncate(&format!("{method} {}", uri.path()), TEXT_CHARACTERS_MAX));
+        let subject = trail.project.map_or(own, Subject::Project);
+        write_within_budget(&server, Class::Denial, actor, record(request, subject)).await;
     }
 
     response
@@ -160,10 +163,10 @@ pub async fn observed(
 fn reason(server: &Server, response: &Response) -> String {
     let problem = response.extensions().get::<Problem>().map(|problem| problem.detail.as_str());
     let text = problem.or_else(|| server.shared.translation.error_message(response));
-    text.map_or_else(|| response.status().to_string(), |text| short(text, TEXT_CHARACTERS_MAX))
+    text.map_or_else(|| response.status().to_string(), |text| truncate(text, TEXT_CHARACTERS_MAX))
 }
 
-fn short(text: &str, characters_max: usize) -> String {
+fn truncate(text: &str, characters_max: usize) -> String {
     text.chars().take(characters_max).collect()
 }
 
@@ -176,17 +179,17 @@ pub async fn login(
     address: IpAddr,
     error: Option<&Problem>,
 ) {
-    let is = |code: Code| error.is_some_and(|problem| problem.code == code.text());
-    if is(Code::TotpRequired) {
+    let failed_with = |code: Code| error.is_some_and(|problem| problem.code == code.text());
+    if failed_with(Code::TotpRequired) {
         // Record nothing yet: the client repeats the login with its second factor.
         return;
     }
 
     let failure = error.map(|problem| match user {
-        None if is(Code::LoginFailed) => "there is no such user".to_owned(),
-        Some(user) if is(Code::LoginFailed) && !user.enabled => "the user is disabled".to_owned(),
-        Some(_) if is(Code::LoginFailed) => "the password is wrong".to_owned(),
-        None | Some(_) => short(&problem.detail, TEXT_CHARACTERS_MAX),
+        None if failed_with(Code::LoginFailed) => "there is no such user".to_owned(),
+        Some(user) if failed_with(Code::LoginFailed) && !user.enabled => "the user is disabled".to_owned(),
+        Some(_) if failed_with(Code::LoginFailed) => "the password is wrong".to_owned(),
+        None | Some(_) => truncate(&problem.detail, TEXT_CHARACTERS_MAX),
     });
 
     let address = Some(address.to_canonical()).filter(|address| !address.is_unspecified());
@@ -199,7 +202,8 @@ pub async fn login(
         failure,
         omitted: 0,
     };
-    limited(server, class, Actor::User(user.map_or(NOBODY, |user| user.id), address), record).await;
+    let actor = Actor::User(user.map_or(NOBODY, |user| user.id), address);
+    write_within_budget(server, class, actor, record).await;
 }
 
 /// The text to record for a name that belongs to nobody. An invalid name is not recorded, because it may be a password
@@ -208,7 +212,7 @@ pub fn typed_name(typed: &str) -> String {
     Name::new(typed).map_or_else(|_| "(not a name)".to_owned(), |name| name.to_string())
 }
 
-/// The known people who have tried to log in to staff-only sites.
+/// What is known about a person who has tried to log in to a staff-only site.
 #[derive(Default)]
 pub struct StaffMember {
     pub directory: Option<Name>,
@@ -228,13 +232,14 @@ pub async fn staff_login(server: &Server, member: StaffMember, address: IpAddr, 
     let record = RecordAttempt {
         attempt,
         subject: user.map_or(Subject::City, Subject::User),
-        who: user.is_none().then(|| short(&member.login, NAME_CHARACTERS_MAX)),
-        failure: failure.map(|text| short(text, TEXT_CHARACTERS_MAX)),
+        who: user.is_none().then(|| truncate(&member.login, NAME_CHARACTERS_MAX)),
+        failure: failure.map(|text| truncate(text, TEXT_CHARACTERS_MAX)),
         omitted: 0,
     };
 
     let class = if failure.is_some() { Class::FailedStaffLogin } else { Class::StaffLogin };
-    limited(server, class, Actor::User(user.unwrap_or(NOBODY), Some(address.to_canonical())), record).await;
+    let actor = Actor::User(user.unwrap_or(NOBODY), Some(address.to_canonical()));
+    write_within_budget(server, class, actor, record).await;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -302,7 +307,7 @@ impl Budgets {
         }
 
         let is_first = window.omitted.is_empty();
-        let key = written.map(|_| source);
+        let key = written.is_some().then_some(source);
         let omitted = window.omitted.get(&key).map_or(0, |(_, last)| last.omitted) + 1;
         let summary = match key {
             Some(_) => (actor, RecordAttempt { omitted, ..record }),
@@ -317,7 +322,7 @@ impl Budgets {
     }
 }
 
-async fn limited(server: &Server, class: Class, actor: Actor, record: RecordAttempt) {
+async fn write_within_budget(server: &Server, class: Class, actor: Actor, record: RecordAttempt) {
     match server.shared.budgets.admit(class, actor, record) {
         Admission::Write(record) => write(server.shared.cluster.clone(), actor, record).await,
         Admission::Omitted => {}

@@ -26,11 +26,11 @@ use scp_client::{
     v1::{self, Problem},
 };
 use scp_model::{
-    Country, ImageId, Name, ProjectId, ResourceId, Timestamp,
+    Country, ImageId, Kind, Name, ProjectId, ResourceId, ResourceKey, Timestamp,
     command::{Abroad, Access},
     compliance::residency::DataClass,
     tenancy::CityRole,
-    treaty::Question,
+    treaty::{Question, Treaty},
 };
 use scp_state::State as CityState;
 use serde::{Deserialize, Serialize};
@@ -111,12 +111,12 @@ pub async fn doorkeeper(State(server): State<Server>, mut request: Request, next
     if server.door == Door::City {
         note_visitor(&server, request.extensions().get().copied(), request.headers()).await;
         let route = request.extensions().get::<MatchedPath>().map(|route| route.as_str().to_owned());
-        let is_greeting = route.as_deref() == Some("/healthz");
+        let is_health_check = route.as_deref() == Some("/healthz");
         let question =
             if request.method() == Method::GET { route.as_deref().and_then(question_of) } else { None };
         match question {
             Some(question) => drop(request.extensions_mut().insert(question)),
-            None if is_greeting => {}
+            None if is_health_check => {}
             None => {
                 let why = "no treaty lets other cities ask for this";
                 return Problem::new(Code::NoTreaty, why).into_response();
@@ -142,7 +142,7 @@ pub async fn doorkeeper(State(server): State<Server>, mut request: Request, next
 
 async fn note_visitor(server: &Server, from: Option<FromCity>, headers: &HeaderMap) -> Option<()> {
     let asker: Asker = serde_json::from_slice(headers.get(ASKER)?.as_bytes()).ok()?;
-    let key = scp_model::ResourceKey { kind: scp_model::Kind::Treaty, id: from?.0 };
+    let key = ResourceKey { kind: Kind::Treaty, id: from?.0 };
     let state = server.shared.cluster.read(Consistency::Stale).await.ok()?.state;
     let city = state.resources.get(&key).map_or("a former partner", |resource| resource.name.as_str());
     attempts::note_visitor(format!("{} of {city}", asker.user));
@@ -229,7 +229,7 @@ fn no_treaty(city: &str) -> Problem {
         .remedy("List them: scpctl federate list")
 }
 
-fn in_force(name: &Name, treaty: &scp_model::treaty::Treaty, now: Timestamp) -> Result<(), Problem> {
+fn in_force(name: &Name, treaty: &Treaty, now: Timestamp) -> Result<(), Problem> {
     let (why, remedy) = if treaty.is_suspended {
         ("is suspended", format!("An administrator ends that: scpctl federate resume {name}"))
     } else if now >= treaty.until {
@@ -253,6 +253,19 @@ fn asker(call: &Call) -> Asker {
     Asker { user: call.who(), roles }
 }
 
+/// The projects whose data class the treaty covers, and whose policy allows the other city's country.
+fn visible_projects(state: &CityState, treaty: &Treaty, now: Timestamp) -> BTreeSet<ProjectId> {
+    let mut projects = BTreeSet::new();
+    for &project in state.tenancy.projects.keys() {
+        let is_covered =
+            state.class_of_project(project) <= treaty.data || scp_mutant::on("any-project-shown");
+        if is_covered && state.forbids_project(project, treaty.country, now).is_none() {
+            projects.insert(project);
+        }
+    }
+    projects
+}
+
 impl Visit {
     /// The read consistency for queries from other cities. The caller cannot request a stale read, because a
     /// server that is cut off from its city does not know whether the treaty is still in force.
@@ -274,8 +287,8 @@ impl Visit {
         let own = state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default();
         let refused = |why: String| Problem::new(Code::NoTreaty, why);
 
-        let key = scp_model::ResourceKey { kind: scp_model::Kind::Treaty, id: self.treaty };
-        let known = state.resources.get(&key).zip(state.spec_of::<scp_model::treaty::Treaty>(self.treaty));
+        let key = ResourceKey { kind: Kind::Treaty, id: self.treaty };
+        let known = state.resources.get(&key).zip(state.spec_of::<Treaty>(self.treaty));
         let (resource, treaty) = known.ok_or_else(|| refused(format!("{own} has left the treaty")))?;
         if !treaty.is_in_force(now) && !scp_mutant::on("suspended-city-answers") {
             return Err(refused(format!("{own} has suspended the treaty, or its time is over"))
@@ -290,28 +303,26 @@ impl Visit {
 
         // Grant access to projects only for queries about projects, so that a query about images or servers
         // reveals no project's private data.
-        let projects = match self.question == Question::Projects {
-            true => {
-                let is_named = |project: &&ProjectId| {
-                    state.class_of_project(**project) <= treaty.data || scp_mutant::on("any-project-shown")
-                };
-                let may_leave =
-                    |project: &&ProjectId| state.forbids_project(**project, treaty.country, now).is_none();
-                state.tenancy.projects.keys().filter(is_named).filter(may_leave).copied().collect()
-            }
-            false => BTreeSet::new(),
+        let projects = if self.question == Question::Projects {
+            visible_projects(state, treaty, now)
+        } else {
+            BTreeSet::new()
         };
 
         let Asker { user, roles } = self.asker.clone();
-        let city = resource.name.clone();
-        let country = treaty.country;
-        let data = treaty.data;
-        Ok(Visitor { city, country, user, roles, projects, data })
+        Ok(Visitor {
+            city: resource.name.clone(),
+            country: treaty.country,
+            user,
+            roles,
+            projects,
+            data: treaty.data,
+        })
     }
 
     /// How many queries a minute the treaty allows; `None` if the treaty no longer exists.
     pub(crate) fn limit(&self, state: &CityState) -> Option<u32> {
-        state.spec_of::<scp_model::treaty::Treaty>(self.treaty).map(|treaty| treaty.questions_a_minute)
+        state.spec_of::<Treaty>(self.treaty).map(|treaty| treaty.questions_a_minute)
     }
 }
 

@@ -13,7 +13,7 @@ use scp_model::{
     rejection::QuotaResource,
     resource::{Of, Resource},
     vm::VmPhase,
-    volume::Volume,
+    volume::{Flattening, Volume},
 };
 use scp_state::State;
 
@@ -174,14 +174,15 @@ impl Call {
             users.partition(|vm| self.allowed(Action::VmRead, Scope::Project(vm.spec.project)));
         let problem = with_name(&self.state, Subject::Image(image), rejection);
         if seen.is_empty() {
-            let mut volumes = self.state.each::<Volume>().filter(|(_, volume)| {
-                volume.image == Some(image) && volume.flattening == scp_model::volume::Flattening::Off
-            });
-            let volume = volumes
-                .next()
-                .filter(|(resource, _)| hidden.is_empty() && self.sees(Subject::Resource(resource.key())));
-            let Some((Resource { name, .. }, volume)) = volume else { return problem };
+            let reads_image =
+                |volume: &Volume| volume.image == Some(image) && volume.flattening == Flattening::Off;
+            let reader = self.state.each::<Volume>().find(|(_, volume)| reads_image(volume));
+            let Some((resource, volume)) = reader else { return problem };
+            if !hidden.is_empty() || !self.sees(Subject::Resource(resource.key())) {
+                return problem;
+            }
 
+            let name = &resource.name;
             if volume.is_encrypted {
                 return problem.remedy(format!(
                     "The volume still reads from it. To copy its data into the volume: scpctl volume encrypt {name}"
@@ -247,53 +248,59 @@ fn volume_in_use(state: &State, key: ResourceKey, by: &str) -> Problem {
         return share_in_use(state, key, Problem { detail, ..problem });
     }
 
-    let remedy = || {
-        let volume = state.spec_of::<Volume>(key.id)?;
-        let name = state.name_of(subject)?;
-        let vm = &state.compute.vms.get(&volume.vm?)?.spec.name;
-        if problem.detail.ends_with(&format!("by vm {vm}")) {
-            Some(match volume.is_root {
-                true => texts::vm_boots_from_goes_with().colon(&format!("scpctl vm delete {vm}")),
-                false => texts::unmount_in_guest_then().colon(&format!("scpctl volume detach {name}")),
-            })
-        } else {
-            None
-        }
-    };
-    Problem { remedy: remedy().or(problem.remedy.clone()), ..problem }
+    match how_to_detach(state, key, &problem) {
+        Some(remedy) => Problem { remedy: Some(remedy), ..problem },
+        None => problem,
+    }
+}
+
+/// The remedy for a volume that its own VM uses. `None` if the problem names another user.
+fn how_to_detach(state: &State, key: ResourceKey, problem: &Problem) -> Option<Text> {
+    let volume = state.spec_of::<Volume>(key.id)?;
+    let name = state.name_of(Subject::Resource(key))?;
+    let vm = &state.compute.vms.get(&volume.vm?)?.spec.name;
+    if !problem.detail.ends_with(&format!("by vm {vm}")) {
+        return None;
+    }
+
+    if volume.is_root {
+        Some(texts::vm_boots_from_goes_with().colon(&format!("scpctl vm delete {vm}")))
+    } else {
+        Some(texts::unmount_in_guest_then().colon(&format!("scpctl volume detach {name}")))
+    }
 }
 
 /// Adds the commands that unmount a share from the application that the problem names.
 fn share_in_use(state: &State, key: ResourceKey, problem: Problem) -> Problem {
-    let unmount = |user: &Resource| {
-        let template = &App::of(&user.spec)?.template;
-        let mounts = template.mounts.iter().filter(|mount| mount.share == key.id);
-        let persistent = template.persistence.iter().filter(|persistence| persistence.share == key.id);
-        let commands: Vec<String> = mounts
-            .map(|mount| format!("scpctl app unmount {} {} --wait", user.name, quoted(&mount.path)))
-            .chain(persistent.map(|_| format!("scpctl app mode {} disposable", user.name)))
-            .collect();
-        if problem.detail.ends_with(&format!("by app {}", user.name)) {
-            Some(commands.join("; "))
-        } else {
-            None
-        }
-    };
+    let is_named = |user: &&Resource| problem.detail.ends_with(&format!("by app {}", user.name));
+    let commands = state.users_of(key).filter(is_named).find_map(|user| unmount_commands(user, key));
+    match commands {
+        Some(commands) => Problem { remedy: Some(format!("Unmount it first: {commands}").into()), ..problem },
+        None => problem,
+    }
+}
 
-    let remedy =
-        state.users_of(key).find_map(unmount).map(|commands| format!("Unmount it first: {commands}"));
-    Problem { remedy: remedy.map(Text::from).or(problem.remedy.clone()), ..problem }
+/// The commands after which `user` no longer uses the share. `None` if it is not an application.
+fn unmount_commands(user: &Resource, share: ResourceKey) -> Option<String> {
+    let template = &App::of(&user.spec)?.template;
+    let mut commands = Vec::new();
+    for mount in template.mounts.iter().filter(|mount| mount.share == share.id) {
+        commands.push(format!("scpctl app unmount {} {} --wait", user.name, quoted(&mount.path)));
+    }
+    if template.persistence.as_ref().is_some_and(|persistence| persistence.share == share.id) {
+        commands.push(format!("scpctl app mode {} disposable", user.name));
+    }
+    Some(commands.join("; "))
 }
 
 /// Builds the problem for a database in use, with the command that unbinds it from an application.
 fn database_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Problem {
     let problem = with_name(state, Subject::Resource(key), rejection);
-    let app = state.users_of(key).find(|user| App::of(&user.spec).is_some());
-    match app.zip(state.name_of(Subject::Resource(key))) {
-        Some((app, name)) => problem
-            .remedy(texts::unbind_first().colon(&format!("scpctl app unbind {} {name} --wait", app.name))),
-        None => problem,
-    }
+    let Some(app) = state.users_of(key).find(|user| App::of(&user.spec).is_some()) else { return problem };
+    let Some(name) = state.name_of(Subject::Resource(key)) else { return problem };
+
+    let command = format!("scpctl app unbind {} {name} --wait", app.name);
+    problem.remedy(texts::unbind_first().colon(&command))
 }
 
 fn name_taken(
@@ -303,7 +310,7 @@ fn name_taken(
     name: &str,
     rejection: &Rejection,
 ) -> Problem {
-    if is_going(state, asked, name) {
+    if is_vm_being_deleted(state, asked, name) {
         return Problem::new(Code::NameTaken, texts::vm_had_name_still_being(&name)).remedy(format!(
             "Repeat this when it is gone; this waits for it: scpctl vm delete {name} --wait"
         ));
@@ -321,7 +328,7 @@ fn name_taken(
 }
 
 /// Whether the name is that of a VM that is being deleted.
-fn is_going(state: &State, asked: Option<&Asked>, name: &str) -> bool {
+fn is_vm_being_deleted(state: &State, asked: Option<&Asked>, name: &str) -> bool {
     let Some(Subject::Vm(id)) = asked.and_then(|asked| state.named(asked.scope, name)) else { return false };
     state.compute.vms.get(&id).is_some_and(|vm| vm.status.phase == VmPhase::Deleting)
 }

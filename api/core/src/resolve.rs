@@ -17,7 +17,7 @@ use scp_model::{
 use scp_state::{NameScope, State};
 
 use super::{
-    authorize::{Action, Scope},
+    authorize::{Action, Identity, Scope},
     call::Call,
 };
 
@@ -108,21 +108,16 @@ impl Call {
             return self.state.tenancy.projects.keys().copied().collect();
         }
 
+        let is_allowed = |project: &ProjectId| self.allowed(action, Scope::Project(*project));
         match &self.identity {
-            crate::authorize::Identity::Local(_) => Vec::new(),
-            crate::authorize::Identity::Visitor(visitor) => {
-                let may = |project: &ProjectId| self.allowed(action, Scope::Project(*project));
-                visitor.projects.iter().copied().filter(may).collect()
-            }
-            crate::authorize::Identity::User { grants, token, .. } => {
-                let may = |project: &ProjectId| self.allowed(action, Scope::Project(*project));
-                // If the API token is limited to a project, check that project instead of the user's grants,
-                // because an administrator can have access without a grant.
-                let only = token.and_then(|token| token.limits.project);
-                let projects: Vec<ProjectId> =
-                    only.map_or_else(|| grants.keys().copied().collect(), |project| vec![project]);
-                projects.into_iter().filter(may).collect()
-            }
+            Identity::Local(_) => Vec::new(),
+            Identity::Visitor(visitor) => visitor.projects.iter().copied().filter(is_allowed).collect(),
+            // If the API token is limited to a project, check that project instead of the user's grants,
+            // because an administrator can have access without a grant.
+            Identity::User { grants, token, .. } => match token.and_then(|token| token.limits.project) {
+                Some(only) => [only].into_iter().filter(is_allowed).collect(),
+                None => grants.keys().copied().filter(is_allowed).collect(),
+            },
         }
     }
 
@@ -141,11 +136,8 @@ impl Call {
         let found: Vec<&Project> = match text.split_once('/') {
             Some((department, name)) => {
                 let department = self.state.find_department(department);
-                department
-                    .and_then(|department| self.state.find_project(department.id, name))
-                    .into_iter()
-                    .filter(visible)
-                    .collect()
+                let project = department.and_then(|department| self.state.find_project(department.id, name));
+                Vec::from_iter(project.filter(visible))
             }
             None => self.projects_named(text),
         };
@@ -178,12 +170,10 @@ impl Call {
         }
 
         match self.projects(action)[..] {
-            [only] => self
-                .state
-                .tenancy
-                .projects
-                .get(&only)
-                .ok_or_else(|| Problem::not_found("project", &only.to_string())),
+            [only] => {
+                let project = self.state.tenancy.projects.get(&only);
+                project.ok_or_else(|| Problem::not_found("project", &only.to_string()))
+            }
             [] => Err(Problem::new(Code::Invalid, "is needed: you may do this in no project so far")),
             [_, _, ..] => Err(Problem::new(Code::Invalid, "is needed: you may do this in several projects")),
         }
@@ -209,7 +199,10 @@ impl Call {
             return Err(Problem::not_found(T::KIND, text));
         };
 
-        let projects = within.map_or_else(|| self.projects(see), |project| vec![project]);
+        let projects = match within {
+            Some(project) => vec![project],
+            None => self.projects(see),
+        };
         let named = projects.iter().filter_map(|project| {
             let subject = self.state.derived.names.get(&(T::scope(*project), name.clone()))?;
             T::get(&self.state, &T::id_of(*subject)?)

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use scp_backend::probe::{HttpCheck, Target};
 use scp_model::{
-    Kind, Level, Name, ProjectId, ResourceId, ResourceKey, Text, Timestamp, Unit,
-    app::{HealthKind, InstanceKey, Program},
+    Kind, Level, Name, NodeId, ProjectId, ResourceId, ResourceKey, Text, Timestamp, Unit,
+    app::{HealthKind, InstanceKey, Program, Template},
     backup::schedule::BackupSchedule,
     compliance::holding::Holding,
     database::{Database, DatabaseStatus, MemberPhase},
@@ -97,22 +97,12 @@ fn application(state: &State, app: AppRecord<'_>, now: Timestamp) -> Option<Serv
     let Some(live) = app.status.live else {
         // Do not report an application whose first release has failed as down: it has never had clients.
         service.probes = Err(Finding::Pending(Cause::Check(texts::first_release_being_deployed().into())));
-        return app.status.next.map(|_| service);
+        let is_deploying = app.status.next.is_some();
+        return is_deploying.then_some(service);
     };
 
     let template = &app.status.releases.get(&live)?.template;
-    let databases =
-        template.databases.values().map(|binding| ResourceKey { kind: Kind::Database, id: binding.database });
-    let shares = template.shares().map(|id| ResourceKey { kind: Kind::Volume, id });
-    let keys: BTreeSet<ResourceKey> = databases.chain(shares).collect();
-    service.dependencies = keys.into_iter().filter_map(|key| resource(state, key, now)).collect();
-    // Skip the probes of the databases' floating IPs, because an instance reaches its databases through its own node's proxy.
-    for dependency in &mut service.dependencies {
-        dependency.ways.clear();
-        if let Ok(probes) = &mut dependency.probes {
-            probes.retain(|(_, target)| !matches!(target, Target::Entrance { .. }));
-        }
-    }
+    service.dependencies = dependencies(state, template, now);
 
     let is_up = |node| state.nodes.get(&node).is_some_and(Node::is_up);
     let healthy = app.status.web_of(live).find(|(_, instance)| instance.is_healthy() && is_up(instance.node));
@@ -132,6 +122,24 @@ fn application(state: &State, app: AppRecord<'_>, now: Timestamp) -> Option<Serv
     let entrances = ways::entrances(state, instance.node, may_serve);
     add_web_probes(&mut service, state, app, &template.program, &entrances);
     Some(service)
+}
+
+/// Plans the probes of the databases and shares that an application uses.
+fn dependencies(state: &State, template: &Template, now: Timestamp) -> Vec<Service> {
+    let databases =
+        template.databases.values().map(|binding| ResourceKey { kind: Kind::Database, id: binding.database });
+    let shares = template.shares().map(|id| ResourceKey { kind: Kind::Volume, id });
+    let keys: BTreeSet<ResourceKey> = databases.chain(shares).collect();
+    let mut services: Vec<Service> = keys.into_iter().filter_map(|key| resource(state, key, now)).collect();
+
+    // Skip the probes of the databases' floating IPs, because an instance reaches its databases through its own node's proxy.
+    for service in &mut services {
+        service.ways.clear();
+        if let Ok(probes) = &mut service.probes {
+            probes.retain(|(_, target)| !matches!(target, Target::Entrance { .. }));
+        }
+    }
+    services
 }
 
 /// Adds the requests through the routers that visitors use. The first of them gets the health check.
@@ -167,6 +175,7 @@ fn add_web_probes(
         has_inner_tls: program.has_inner_tls,
         failure_status_min: if program.health.kind == HealthKind::Automatic { 500 } else { 400 },
     });
+
     let check = (first.router, request(http.clone()));
     let address =
         floating.filter(|floating| first.address == *floating && !ways::may_be_handed_over(state, *first));
@@ -224,9 +233,8 @@ fn balancer(state: &State, resource: &Resource, now: Timestamp) -> Option<Servic
         _ if state.level < Level::FIFTH => {}
         Front::Http(site) => service.publish(state, resource, site, &entrances),
         Front::Tcp(Some(port)) => {
-            service
-                .ways
-                .push(entrances.iter().map(|entrance| ways::visit(state, *entrance, *port, None)).collect());
+            let visits = entrances.iter().map(|entrance| ways::visit(state, *entrance, *port, None));
+            service.ways.push(visits.collect());
         }
         Front::Tcp(None) | Front::Private(_) | Front::Closed => {}
     }
@@ -263,8 +271,10 @@ fn database(state: &State, resource: &Resource, now: Timestamp) -> Option<Servic
     };
 
     let mut probes = vec![(primary, Target::Database(resource.id))];
-    let outside = spec.outside.as_ref().and_then(|outside| outside.external.zip(outside.address));
-    if let Some(((external, address), entrance)) = outside.zip(state.entrance(resource.id)) {
+    if let Some(outside) = &spec.outside
+        && let (Some(external), Some(address)) = (outside.external, outside.address)
+        && let Some(entrance) = state.entrance(resource.id)
+    {
         probes.push((entrance, Target::Entrance { external, address }));
         if state.level >= Level::FIFTH {
             service.ways.push(Vec::from_iter(ways::to_database(state, spec, entrance)));
@@ -307,15 +317,15 @@ fn why_no_writes(state: &State, status: &DatabaseStatus) -> Option<Cause> {
 /// Plans the probes of a share, or of a volume that is exported over iSCSI.
 fn served_volume(state: &State, resource: &Resource, now: Timestamp) -> Option<Service> {
     let id = resource.id;
-    let server = match state.is_share_in_use(id) {
-        true => Target::Share(id),
-        false => state
-            .each::<IscsiExport>()
-            .any(|(_, export)| export.volume == id)
-            .then_some(Target::IscsiTarget(id))?,
+    let server = if state.is_share_in_use(id) {
+        Target::Share(id)
+    } else if state.each::<IscsiExport>().any(|(_, export)| export.volume == id) {
+        Target::IscsiTarget(id)
+    } else {
+        return None;
     };
 
-    let probes = match head(state, id) {
+    let probes = match volume_probe(state, id) {
         _ if state.fill_of(id).is_some() => Err(failed(texts::being_restored())),
         Some((node, volume)) => Ok(vec![(node, volume), (node, server)]),
         None => Err(failed(texts::has_no_server())),
@@ -325,7 +335,7 @@ fn served_volume(state: &State, resource: &Resource, now: Timestamp) -> Option<S
     Some(Service { probes, pause, ..Service::of(ServiceKind::Share, resource) })
 }
 
-fn head(state: &State, volume: ResourceId) -> Option<Probe> {
+fn volume_probe(state: &State, volume: ResourceId) -> Option<Probe> {
     Some((state.storage.volumes.get(&volume)?.head?.node, Target::Volume(volume)))
 }
 
@@ -336,24 +346,30 @@ pub fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
     }
 
     let status = &vm.status;
-    let age_ms = now.since_ms(vm.status.since);
     let fill = state.fill_of_vm(vm.id);
     let running_on = if status.phase == VmPhase::Running { vm.node() } else { None };
-    let probes: Result<Vec<Probe>, Text> = match running_on {
-        Some(node) => {
-            let disks = state.volumes_of(vm.id).map(|(volume, _)| {
-                head(state, volume.id).ok_or_else(|| texts::volume_not_open(&volume.name))
-            });
-            let boot = (age_ms < BOOTED_WITHIN_MS).then_some(Target::GuestBoot(vm.id));
-            let guest = [Target::Guests([vm.id].into())].into_iter().chain(boot);
-            disks.chain(guest.map(|target| Ok((node, target)))).collect()
-        }
+    let probes = match running_on {
+        Some(node) => guest_probes(state, vm, node, now),
         None if fill.is_some() => Err(texts::disks_being_restored()),
         None => Err(status.message.as_ref().map_or_else(texts::guest_not_running, Text::from)),
     };
 
     let service = Service::new(ServiceKind::Vm, vm.id.to_string(), &vm.spec.name, Some(vm.spec.project));
     Some(Service { probes: probes.map_err(failed), pause: pauses::of_vm(state, vm, now), ..service })
+}
+
+/// Plans the probes of a running VM and of its disks. Fails if a disk is not open.
+fn guest_probes(state: &State, vm: &Vm, node: NodeId, now: Timestamp) -> Result<Vec<Probe>, Text> {
+    let mut probes = Vec::new();
+    for (volume, _) in state.volumes_of(vm.id) {
+        probes.push(volume_probe(state, volume.id).ok_or_else(|| texts::volume_not_open(&volume.name))?);
+    }
+
+    probes.push((node, Target::Guests([vm.id].into())));
+    if now.since_ms(vm.status.since) < BOOTED_WITHIN_MS {
+        probes.push((node, Target::GuestBoot(vm.id)));
+    }
+    Ok(probes)
 }
 
 /// Plans probes of a schedule's backup folder, which may be on any server.

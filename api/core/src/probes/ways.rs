@@ -41,7 +41,9 @@ fn others(state: &State, first: NodeId) -> impl Iterator<Item = &Node> {
 pub(super) fn entrances(state: &State, home: NodeId, may_serve: impl Fn(&Node) -> bool) -> Vec<Entrance> {
     let holder =
         state.apps.router_node.and_then(|node| state.nodes.get(&node)).filter(|node| may_serve(node));
-    if let Some(((_, floating), holder)) = state.app_settings().address.zip(holder) {
+    if let Some(holder) = holder
+        && let Some((_, floating)) = state.app_settings().address
+    {
         return vec![Entrance { router: holder.id, address: floating.into() }];
     }
 
@@ -92,7 +94,8 @@ pub(super) fn to_site(state: &State, site: &Site, entrances: &[Entrance]) -> Vec
     // All routers have the same certificates, so one is asked for them.
     let mut addresses: Vec<Probe> =
         hosts.iter().map(|host| visit(state, *first, settings.https_port, Some(host))).collect();
-    let is_uncertain = matches!(addresses[0].1, Target::Visit { reach: Reach::Possible, .. });
+    let (_, first_visit) = &addresses[0];
+    let is_uncertain = matches!(first_visit, Target::Visit { reach: Reach::Possible, .. });
     addresses.extend(rest.iter().map(|entrance| visit(state, *entrance, settings.https_port, None)));
     if site.allows_http || !settings.trusted_proxies.is_empty() {
         addresses.extend(entrances.iter().map(|entrance| visit(state, *entrance, settings.http_port, None)));
@@ -102,20 +105,16 @@ pub(super) fn to_site(state: &State, site: &Site, entrances: &[Entrance]) -> Vec
         let address = (Ipv4Addr::LOCALHOST, settings.https_port).into();
         (first.router, Target::Visit { address, host: Some(host.to_owned()), reach: Reach::Expected })
     };
-    let mut groups = Vec::new();
+
+    let mut groups = vec![addresses];
     if is_uncertain {
         groups.push(hosts.into_iter().map(certificate).collect());
     }
     if !site.access.groups.is_empty() {
         groups.push(vec![certificate(&format!("{LOGIN_LABEL}.{}", settings.domain))]);
-        groups.push(
-            directories(state, site)
-                .into_iter()
-                .map(|name| (first.router, Target::Directory(name)))
-                .collect(),
-        );
+        let directory_names = directories(state, site).into_iter();
+        groups.push(directory_names.map(|name| (first.router, Target::Directory(name))).collect());
     }
-    groups.insert(0, addresses);
     groups
 }
 

@@ -39,6 +39,21 @@ pub const VCPUS_MAX: u64 = 255;
 /// Maximum password length. The time of a hash grows with the square of the length.
 const PASSWORD_BYTES_MAX: usize = 255;
 
+/// The parts of a request that are resolved within its project.
+struct ProjectParts {
+    project: ProjectId,
+    image: Option<ImageId>,
+    ssh_keys: Vec<String>,
+    hardware: Hardware,
+}
+
+/// An existing volume from which the new VM boots.
+#[derive(Clone, Copy)]
+struct BootVolume {
+    attached: AttachedVolume,
+    spec: Volume,
+}
+
 /// Builds the `CreateVm` command for a request, and stores the request's labels in `call` so that its next commit applies them.
 pub fn creation(call: &mut Call, body: v1::VmCreate) -> Result<CreateVm, Problem> {
     let mut invalid = Invalid::default();
@@ -70,35 +85,38 @@ fn command_from_request(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -
     let id = invalid.id(body.id.as_deref(), VmId(call.made_id()));
     let name = invalid.name("name", &body.name);
     let zone = body.zone.as_deref().and_then(|zone| invalid.name("zone", zone));
-    let known = |zone: &scp_model::Name| call.state.nodes.values().any(|node| node.profile.zone == *zone);
-    invalid.check(zone.as_ref().is_none_or(known), "zone", texts::no_node_in_zone());
+    let has_node = |zone: &scp_model::Name| call.state.nodes.values().any(|node| node.profile.zone == *zone);
+    invalid.check(zone.as_ref().is_none_or(has_node), "zone", texts::no_node_in_zone());
 
     let anti_affinity = body.anti_affinity.as_deref().and_then(|group| invalid.name("anti_affinity", group));
     let user_data =
         invalid.take("user_data_base64", user_data(body.user_data_base64.as_deref())).unwrap_or_default();
 
-    let inside = project.map(|project| {
-        let image = base_image(&call.state, project, &body, boot.map(|(_, volume)| volume), &mut invalid);
+    let parts = project.map(|project| {
+        let image = base_image(&call.state, project, &body, boot.map(|boot| boot.spec), &mut invalid);
         let change = hardware::change(&call.state, project, CdDrive::Absent, &body.hardware, &mut invalid);
         let ssh_keys = ssh_keys(&call.state, project, &body.keypairs, &mut invalid);
-        (project, image, ssh_keys, Hardware::default().with(change))
+        ProjectParts { project, image, ssh_keys, hardware: Hardware::default().with(change) }
     });
 
-    let image = inside.as_ref().and_then(|(_, image, ..)| call.state.compute.images.get(image.as_ref()?));
+    let image = parts.as_ref().and_then(|parts| call.state.compute.images.get(&parts.image?));
     let flavor = invalid.take("flavor", flavor(&call.state, &body.flavor, image));
     starts_with(flavor, &mut invalid);
 
-    let disk = boot.map_or_else(|| vm_disk(&body, &mut invalid), |(attached, _)| VmDisk::Existing(attached));
+    let disk = match boot {
+        Some(boot) => VmDisk::Existing(boot.attached),
+        None => vm_disk(&body, &mut invalid),
+    };
     let network = vm_network(&look, &body, &mut invalid);
     let hash = id.and_then(|id| password_hash(id, body.root_password.as_deref(), &mut invalid));
 
     // Report all invalid fields at once. Below this line, every field is valid.
     invalid.finish()?;
-    let (project, image, ssh_keys, hardware) = valid(inside);
+    let ProjectParts { project, image, ssh_keys, hardware } = valid(parts);
     let flavor = valid(flavor);
     let id = valid(id);
     let network = valid(network);
-    let disk_mib = boot.map(|(_, volume)| volume.size_mib).or(body.disk_mib);
+    let disk_mib = boot.map(|boot| boot.spec.size_mib).or(body.disk_mib);
 
     let spec = VmSpec {
         name: valid(name),
@@ -165,14 +183,14 @@ fn boot_volume(
     body: &v1::VmCreate,
     boot: &v1::VmVolume,
     invalid: &mut Invalid,
-) -> Option<(AttachedVolume, Volume)> {
+) -> Option<BootVolume> {
     let has_disk = body.ephemeral_disk || body.disk_replicas.is_some() || body.disk_mib.is_some();
     let why = "is the VM's disk: leave out the image and the options of a new disk";
     invalid.check(body.image.is_empty() && !has_disk, "boot_volume", why);
 
     let attached = attached(look, "boot_volume", boot, invalid)?;
-    let volume = *look.state.spec_of::<Volume>(attached.id)?;
-    Some((attached, volume))
+    let spec = *look.state.spec_of::<Volume>(attached.id)?;
+    Some(BootVolume { attached, spec })
 }
 
 /// Parses the storage options of a new VM's disk.
@@ -193,7 +211,8 @@ fn vm_disk(body: &v1::VmCreate, invalid: &mut Invalid) -> VmDisk {
 fn mac_of_first_port(state: &State, vm: VmId, network: &VmNetwork) -> Option<[u8; 6]> {
     let NewPortId::Existing(port) = network.ports.first()?.id else { return None };
     let is_free = |mac: &[u8; 6]| state.derived.macs.get(mac).is_none_or(|owner| *owner == vm);
-    state.spec_of::<Port>(port)?.mac.filter(|mac| mac[0] & 0b11 == 0b10 && is_free(mac))
+    let is_local_unicast = |mac: &[u8; 6]| mac[0] & 0b11 == 0b10;
+    state.spec_of::<Port>(port)?.mac.filter(|mac| is_local_unicast(mac) && is_free(mac))
 }
 
 /// The requested flavor; by default `small`, or the smallest that the image fits.
@@ -202,21 +221,19 @@ fn flavor<'a>(state: &'a State, text: &str, image: Option<&Image>) -> Result<&'a
         return state.find_flavor(text).ok_or_else(|| Unusable::missing("flavor", text));
     }
 
-    let needs = image.map_or(0, |image| image.content.virtual_size_bytes.div_ceil(1 << 20));
-    let fits = |flavor: &&Flavor| flavor.resources.disk_mib >= needs;
-    let smallest = || {
-        state
-            .compute
-            .flavors
-            .values()
-            .filter(fits)
-            .min_by_key(|flavor| (flavor.resources.memory_mib, flavor.resources.disk_mib, flavor.id))
-    };
+    let image_mib = image.map_or(0, |image| image.content.virtual_size_bytes.div_ceil(1 << 20));
+    let fits = |flavor: &&Flavor| flavor.resources.disk_mib >= image_mib;
+    if let Some(small) = state.find_flavor("small").filter(fits) {
+        return Ok(small);
+    }
 
-    let found = state.find_flavor("small").filter(fits).or_else(smallest);
-    found.ok_or_else(|| texts::needed_no_size_has_disk().into())
+    let fitting = state.compute.flavors.values().filter(fits);
+    let smallest =
+        fitting.min_by_key(|flavor| (flavor.resources.memory_mib, flavor.resources.disk_mib, flavor.id));
+    smallest.ok_or_else(|| texts::needed_no_size_has_disk().into())
 }
 
+/// Reports the flavor as invalid if no VM can start with it.
 pub fn starts_with(flavor: Option<&Flavor>, invalid: &mut Invalid) {
     let why = format!("has more than {VCPUS_MAX} vCPUs, with which no VM starts");
     invalid.check(flavor.is_none_or(|flavor| flavor.resources.vcpus <= VCPUS_MAX), "flavor", why);

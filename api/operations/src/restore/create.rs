@@ -100,19 +100,23 @@ fn last_app(run: &Run, record: &SavedRecord, selection: &Selection, loaded: &Loa
     }
 
     // A backup of release 0.4 records no such application, but may have its settings.
-    let saved_user = |other: &SavedRecord| match (original, other.subject, &other.spec) {
-        (Subject::Resource(data), Subject::Resource(key), SavedSpec::Resource(Spec::App(app)))
-            if app.template.data().contains(&data) =>
-        {
-            Some(LastApp { id: key.id, name: other.name.clone(), access: app.site.access.clone() })
-        }
-        _ => None,
-    };
     let of_former_release = || {
-        let saved = loaded.records.values().filter_map(saved_user);
+        let saved = loaded.records.values().filter_map(|other| as_user_of(other, original));
         LastApp::strictest(state.last_app_of_copy(original, Some(selection.project)).into_iter().chain(saved))
     };
     record.last_app.clone().or_else(of_former_release)
+}
+
+/// Describes the record as the last application of `data`, if it is an application that uses `data`.
+fn as_user_of(record: &SavedRecord, data: Subject) -> Option<LastApp> {
+    if let Subject::Resource(data) = data
+        && let Subject::Resource(key) = record.subject
+        && let SavedSpec::Resource(Spec::App(app)) = &record.spec
+        && app.template.data().contains(&data)
+    {
+        return Some(LastApp { id: key.id, name: record.name.clone(), access: app.site.access.clone() });
+    }
+    None
 }
 
 fn annotated(saved: &Annotations) -> Box<AnnotationChange> {
@@ -188,10 +192,9 @@ impl Creation {
         }
 
         for record in selection.new.iter().chain(&selection.existing) {
-            if let Some(change) = creation.late_change(record, selection)
-                && let Err(problem) =
-                    creation.add(creation.amended(Command::ChangeResource(Box::new(change))))
-            {
+            let Some(change) = creation.late_change(record, selection) else { continue };
+            let amend = creation.amended(Command::ChangeResource(Box::new(change)));
+            if let Err(problem) = creation.add(amend) {
                 note(run, format!("warning: {} is incomplete: {}", title(record), problem.detail));
             }
         }
@@ -223,7 +226,9 @@ impl Creation {
 
     fn add(&mut self, amend: Amend) -> Result<(), Problem> {
         let name = amend.command.as_ref().and_then(|command| Asked::of(&self.rehearsal.state, command));
-        name.as_ref().map_or(Ok(()), |name| name.is_free_in_any_case(&self.rehearsal.state))?;
+        if let Some(name) = &name {
+            name.is_free_in_any_case(&self.rehearsal.state)?;
+        }
 
         let actor = self.rehearsal.actor();
         let command = Command::Amend(Box::new(amend));
@@ -243,8 +248,10 @@ impl Creation {
         let original = selection.original(record.subject);
         // Fill a volume only if the backup contains it. A disk that was never written is not backed up,
         // because it equals its image.
-        let fills = matches!((original, loaded.sources.get(&original)),
-            (Subject::Resource(key), Some((source, _))) if source.backup.volumes().contains_key(&key.id));
+        let fills = match (original, loaded.sources.get(&original)) {
+            (Subject::Resource(key), Some((source, _))) => source.backup.volumes().contains_key(&key.id),
+            _ => false,
+        };
 
         let (mut command, mut details) = self.command(record, selection)?;
         if let RestoredDetails::Project(saved) = &mut details {
@@ -344,8 +351,9 @@ impl Creation {
         {
             return Ok(id);
         }
-        let id =
-            DepartmentId(derived(self.rehearsal.made(self.rehearsal.fence)?.operation.0, &[b"department"]));
+
+        let fence = self.rehearsal.made(self.rehearsal.fence)?;
+        let id = DepartmentId(derived(fence.operation.0, &[b"department"]));
         self.add(self.amended(Command::CreateDepartment(CreateDepartment { id, name: name.clone() })))?;
         Ok(id)
     }
@@ -388,11 +396,9 @@ impl Creation {
                 addresses(saved).into_iter().filter(|address| !present.contains(address)).collect()
             }
             (Subject::Vm(id), SavedSpec::Vm { control, .. }) => {
-                let devices = state
-                    .volumes_of(id)
-                    .map(|(volume, _)| volume)
-                    .chain(state.ports_of(id).map(|(port, _)| port));
-                let present: Vec<ResourceKey> = devices.map(|device| device.key()).collect();
+                let volumes = state.volumes_of(id).map(|(volume, _)| volume.key());
+                let ports = state.ports_of(id).map(|(port, _)| port.key());
+                let present: Vec<ResourceKey> = volumes.chain(ports).collect();
                 let missing = control.devices.iter().filter(|device| !present.contains(device));
                 missing.map(|device| state.title(Subject::Resource(*device))).collect()
             }

@@ -72,12 +72,11 @@ impl Selection {
         leave_out_unsaved(run, loaded, &mut new);
         selector.assign_ids(&new, &mut ids);
 
-        for record in existing
-            .iter()
-            .filter(|record| record.is_service() && record.subject != root && !request.is_of_project())
-        {
-            if operation.attempts == 1 && !lacks_data(state, record.subject) {
-                note(run, texts::warning_exists_keeps_present_data(&title(record)));
+        if !request.is_of_project() && operation.attempts == 1 {
+            for record in &existing {
+                if record.is_service() && record.subject != root && !lacks_data(state, record.subject) {
+                    note(run, texts::warning_exists_keeps_present_data(&title(record)));
+                }
             }
         }
 
@@ -92,7 +91,10 @@ impl Selection {
             adapter.prepare(record)?;
         }
 
-        new.iter_mut().chain(&mut existing).for_each(|record| adapter.replace_ids(record));
+        for record in new.iter_mut().chain(&mut existing) {
+            adapter.replace_ids(record);
+        }
+
         let root = *run.call.made(ids.get(&root))?;
         let project = adapter.project();
         Ok(Self { root, project, ids, new, existing })
@@ -195,18 +197,30 @@ impl Selector<'_> {
             _ => true,
         };
 
-        let scope = match &record.spec {
-            _ if record.made_for.is_some() || record.is_service() && !self.request.is_of_project() => None,
+        let found = if is_present && state.project_of(subject) == Some(project) {
+            subject
+        } else {
+            state.named(self.name_scope(record)?, record.name.as_str())?
+        };
+
+        let is_reused = self.is_shared(record) && !self.operation.created.contains(&found);
+        is_reused.then_some(found)
+    }
+
+    /// Where to find a replacement with the record's name. `None` if only the original object counts.
+    fn name_scope(&self, record: &SavedRecord) -> Option<NameScope> {
+        if record.made_for.is_some() || (record.is_service() && !self.request.is_of_project()) {
+            return None;
+        }
+
+        let project = self.request.project;
+        match &record.spec {
             SavedSpec::Project(_) => None,
             SavedSpec::Keypair(_) => Some(NameScope::Keypairs(project)),
             SavedSpec::Image(image) => (!image.is_archive).then_some(NameScope::Images(project)),
             SavedSpec::Vm { .. } => Some(NameScope::Vms(project)),
             SavedSpec::Resource(spec) => Some(NameScope::Resources(spec.kind(), Some(project))),
-        };
-
-        let itself = (is_present && state.project_of(subject) == Some(project)).then_some(subject);
-        let found = itself.or_else(|| state.named(scope?, record.name.as_str()));
-        found.filter(|subject| self.is_shared(record) && !self.operation.created.contains(subject))
+        }
     }
 
     fn assign_ids(&self, new: &[SavedRecord], ids: &mut BTreeMap<Subject, Subject>) {
@@ -222,11 +236,23 @@ impl Selector<'_> {
         }
     }
 
+    /// The object's id after the restore: its original id if possible, or else a new one.
     fn id_for(&self, record: &SavedRecord) -> Subject {
         let old = record.subject;
+        let new = self.new_id(old);
         let created = &self.operation.created;
+        if created.contains(&old) {
+            return old;
+        }
+
+        let keeps_id = self.is_shared(record) && self.is_old_id_free(record) && !created.contains(&new);
+        if keeps_id { old } else { new }
+    }
+
+    /// Derives a new id from the old one and from the operation, so that every attempt gets the same.
+    fn new_id(&self, old: Subject) -> Subject {
         let other = |id: Uuid| derived(id, &[self.operation.id.0.as_bytes().as_slice()]);
-        let new = match old {
+        match old {
             Subject::Project(id) => Subject::Project(ProjectId(other(id.0))),
             Subject::Keypair(id) => Subject::Keypair(KeypairId(other(id.0))),
             Subject::Image(id) => Subject::Image(ImageId(other(id.0))),
@@ -248,19 +274,22 @@ impl Selector<'_> {
             | Subject::User(_)
             | Subject::Flavor(_)
             | Subject::ApiToken(_) => old,
+        }
+    }
+
+    fn is_old_id_free(&self, record: &SavedRecord) -> bool {
+        let is_taken = |subject: Subject| {
+            self.state.name_of(subject).is_some() && !self.operation.created.contains(&subject)
         };
 
-        // The object's old id also counts as taken if the VM that owns it is in the trash, because a trashed
-        // VM retains the ids of its resources.
-        let is_taken = record
-            .made_for
-            .map(Subject::Vm)
-            .into_iter()
-            .chain([old])
-            .any(|subject| self.state.name_of(subject).is_some() && !created.contains(&subject));
-        let is_free =
-            !is_taken && !matches!(old, Subject::Vm(id) if self.state.evictions_of(id).next().is_some());
-        let keeps = created.contains(&old) || self.is_shared(record) && is_free && !created.contains(&new);
-        if keeps { old } else { new }
+        // A VM in the trash retains the ids of the resources that it owns.
+        let is_owner_taken = record.made_for.is_some_and(|vm| is_taken(Subject::Vm(vm)));
+        if is_owner_taken || is_taken(record.subject) {
+            return false;
+        }
+
+        let is_being_evicted =
+            matches!(record.subject, Subject::Vm(id) if self.state.evictions_of(id).next().is_some());
+        !is_being_evicted
     }
 }

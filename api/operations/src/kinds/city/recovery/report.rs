@@ -41,10 +41,10 @@ pub(super) fn title(state: &State, subject: Subject) -> String {
 }
 
 pub(super) fn text(problem: &Problem) -> String {
-    problem
-        .reason
-        .as_ref()
-        .map_or_else(|| problem.to_string(), |reason| Text::of(problem).colon(reason).into())
+    match &problem.reason {
+        Some(reason) => Text::of(problem).colon(reason).into(),
+        None => problem.to_string(),
+    }
 }
 
 /// Why no node can read a repository.
@@ -118,12 +118,17 @@ pub(super) async fn conclude(
     let mut lines = Vec::new();
     for object in state.recovery_plan(choice) {
         // A lost runtime image needs no restore: the city rebuilds it when a service needs it.
-        let image =
-            if let Subject::Image(id) = object.subject { state.compute.images.get(&id) } else { None };
-        if !image.is_some_and(|image| image.is_built_root()) {
-            let why = failed.get(&object.subject).filter(|why| !why.is_empty()).map(|why| format!(": {why}"));
-            lines.push(format!("{} is lost{}", title(&state, object.subject), why.unwrap_or_default()));
+        if let Subject::Image(id) = object.subject
+            && state.compute.images.get(&id).is_some_and(|image| image.is_built_root())
+        {
+            continue;
         }
+
+        let name = title(&state, object.subject);
+        lines.push(match failed.get(&object.subject) {
+            Some(why) if !why.is_empty() => format!("{name} is lost: {why}"),
+            _ => format!("{name} is lost"),
+        });
     }
 
     let lost = lines.len();
@@ -169,12 +174,16 @@ fn note_the_rest(run: &Run) {
         .values()
         .filter(|operation| operation.work.is(OperationKind::CityRecovery))
         .max_by_key(|operation| operation.ended_at);
-    if let Some(earlier) =
-        earlier.filter(|operation| is_silent && operation.phase == OperationPhase::Succeeded)
+    if is_silent
+        && let Some(earlier) = earlier
+        && earlier.phase == OperationPhase::Succeeded
     {
         let report: OperationReport =
             codes::open(run.call.cluster(), None, &earlier.report).unwrap_or_default();
-        return report.notes.into_iter().for_each(|note| run.say(note));
+        for note in report.notes {
+            run.say(note);
+        }
+        return;
     }
 
     if let Some(earlier) = earlier {
@@ -189,9 +198,9 @@ fn note_the_rest(run: &Run) {
         }
     }
 
-    for (key, _) in
-        state.backups.repositories.iter().filter(|(_, repository)| repository.status.damage.is_some())
-    {
+    let damaged =
+        state.backups.repositories.iter().filter(|(_, repository)| repository.status.damage.is_some());
+    for (key, _) in damaged {
         let owner = state.title(key.owner());
         let target = &key.target;
         run.say(format!("warning: some backups of {owner} in {target} are damaged, perhaps the newest"));

@@ -79,18 +79,11 @@ impl Entry {
     /// Returns an attribute's values, both text and binary. A binary value that happens to be UTF-8 arrives
     /// among the text values.
     fn values(&self, name: &str) -> Vec<&[u8]> {
-        let texts = self
-            .0
-            .attrs
-            .iter()
-            .filter(|(key, _)| key.eq_ignore_ascii_case(name))
-            .flat_map(|(_, values)| values);
-        let binary = self
-            .0
-            .bin_attrs
-            .iter()
-            .filter(|(key, _)| key.eq_ignore_ascii_case(name))
-            .flat_map(|(_, values)| values);
+        let Self(SearchEntry { attrs, bin_attrs, .. }) = self;
+        let texts =
+            attrs.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name)).flat_map(|(_, values)| values);
+        let binary =
+            bin_attrs.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name)).flat_map(|(_, values)| values);
         texts.map(String::as_bytes).chain(binary.map(Vec::as_slice)).collect()
     }
 
@@ -292,14 +285,8 @@ impl Connection {
         let found = match self.is_active_directory {
             true => self.resultant_policy(entry).await,
             false => {
-                search(
-                    &mut self.ldap,
-                    &self.domain,
-                    Scope::Subtree,
-                    "(objectClass=pwdPolicy)",
-                    POLICY_ATTRIBUTES,
-                )
-                .await
+                let filter = "(objectClass=pwdPolicy)";
+                search(&mut self.ldap, &self.domain, Scope::Subtree, filter, POLICY_ATTRIBUTES).await
             }
         };
 
@@ -371,13 +358,12 @@ impl Connection {
             return Ok(None);
         }
 
-        let flags = self.is_active_directory.then_some("userAccountControl");
-        if let Some(name) = flags
-            .into_iter()
-            .chain([self.subject_attribute()])
-            .find(|attribute| entry.values(attribute).is_empty())
-        {
-            return Err(texts::service_account_cannot_read(&name, &entry.dn()));
+        let unreadable = |attribute: &str| texts::service_account_cannot_read(&attribute, &entry.dn());
+        if self.is_active_directory && entry.values("userAccountControl").is_empty() {
+            return Err(unreadable("userAccountControl"));
+        }
+        if entry.values(self.subject_attribute()).is_empty() {
+            return Err(unreadable(self.subject_attribute()));
         }
 
         let groups = match self.is_active_directory {

@@ -35,11 +35,13 @@ fn sees_approval(call: &Call, approval: &Approval) -> bool {
 }
 
 fn find_approval<'a>(call: &'a Call, text: &str) -> Result<(u64, &'a Approval), Problem> {
-    let found =
-        text.parse().ok().and_then(|number: u64| Some((number, call.state.tenancy.approvals.get(&number)?)));
-    found
-        .filter(|(_, approval)| sees_approval(call, approval))
-        .ok_or_else(|| Problem::not_found("request", text).remedy("See the open ones: scpctl approval list"))
+    if let Ok(number) = text.parse::<u64>()
+        && let Some(approval) = call.state.tenancy.approvals.get(&number)
+        && sees_approval(call, approval)
+    {
+        return Ok((number, approval));
+    }
+    Err(Problem::not_found("request", text).remedy("See the open ones: scpctl approval list"))
 }
 
 fn show_approval(call: &Call, found: Option<(u64, &Approval)>) -> Answer {
@@ -48,11 +50,13 @@ fn show_approval(call: &Call, found: Option<(u64, &Approval)>) -> Answer {
 }
 
 fn project_of(call: &Call, query: &v1::OneQuery) -> Result<Option<ProjectId>, Problem> {
-    let id = query.project.as_deref().and_then(|text| text.parse::<Uuid>().ok()).map(ProjectId);
-    if id.is_some_and(|project| call.state.is_only_in_backups(project)) {
-        return Ok(id);
+    let Some(text) = query.project.as_deref() else { return Ok(None) };
+    if let Ok(id) = text.parse::<Uuid>().map(ProjectId)
+        && call.state.is_only_in_backups(id)
+    {
+        return Ok(Some(id));
     }
-    query.project.as_deref().map(|text| Ok(call.find_project(text)?.id)).transpose()
+    Ok(Some(call.find_project(text)?.id))
 }
 
 pub(crate) async fn show_two_person_rule(call: Call, Params(query): Params<v1::OneQuery>) -> Answer {
@@ -74,13 +78,12 @@ pub(crate) async fn set_two_person_rule(
         return Err(invalid(texts::at_most_forms(&APPROVERS_MAX)));
     }
 
-    let user = |text: &String| {
-        call.state
-            .find_user(text)
-            .map(|user| user.id)
-            .ok_or_else(|| invalid(Problem::not_found("user", text).detail))
-    };
-    let approvers: BTreeSet<_> = body.approvers.iter().map(user).collect::<Result<_, _>>()?;
+    let mut approvers = BTreeSet::new();
+    for text in &body.approvers {
+        let user =
+            call.state.find_user(text).ok_or_else(|| invalid(Problem::not_found("user", text).detail))?;
+        approvers.insert(user.id);
+    }
     if approvers.len() == 1 {
         return Err(invalid("are at least two different users".into()));
     }
@@ -114,8 +117,9 @@ pub(crate) async fn request_access(mut call: Call, Body(body): Body<v1::AccessRe
     call.commit(command).await?;
 
     let is_meant = |approval: &Approval| {
-        (approval.requester, &approval.need, approval.is_emergency)
-            == (call.identity.user(), &need, is_emergency)
+        approval.requester == call.identity.user()
+            && approval.need == need
+            && approval.is_emergency == is_emergency
     };
     let newest = call.state.tenancy.approvals.iter().rev().find(|(_, approval)| is_meant(approval));
     show_approval(&call, newest.map(|(number, approval)| (*number, approval)))

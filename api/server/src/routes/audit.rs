@@ -41,7 +41,7 @@ struct AuditFilter {
 }
 
 impl AuditFilter {
-    fn has(&self, entry: &AuditEntry) -> bool {
+    fn matches(&self, entry: &AuditEntry) -> bool {
         let is_by_node = matches!(entry.proposal.actor, Actor::Node(_) | Actor::Leader(_));
         (self.nodes || !is_by_node)
             && (self.projects.is_empty()
@@ -62,7 +62,8 @@ fn is_about(entry: &AuditEntry, object: &str) -> bool {
 }
 
 fn is_by(entry: &AuditEntry, user: &str) -> bool {
-    if matches!(&entry.proposal.command, Command::RecordAttempt(record) if record.who.as_deref() == Some(user))
+    if let Command::RecordAttempt(record) = &entry.proposal.command
+        && record.who.as_deref() == Some(user)
     {
         return true;
     }
@@ -76,25 +77,29 @@ fn is_by(entry: &AuditEntry, user: &str) -> bool {
 }
 
 pub(crate) async fn list(call: Call, Params(query): Params<v1::AuditQuery>) -> Answer {
-    call.ok(&found(&call, &query, Purpose::List).await?)
+    call.ok(&search_entries(&call, &query, Purpose::List).await?)
 }
 
 pub(crate) async fn list_signed(call: Call, Params(query): Params<v1::AuditQuery>) -> Answer {
-    let said = found(&call, &query, Purpose::Export).await?;
+    let entries = search_entries(&call, &query, Purpose::Export).await?;
     let certificate = call.cluster().certificate()?;
-    let text = signed::sign(&Said::Audit(said), &certificate, |message| call.cluster().sign(message));
+    let text = signed::sign(&Said::Audit(entries), &certificate, |message| call.cluster().sign(message));
     call.ok(&v1::SignedText { text })
 }
 
-async fn found(call: &Call, query: &v1::AuditQuery, purpose: Purpose) -> Result<v1::AuditList, Problem> {
-    let projects = projects(call, query).await?;
-    let (limit, limit_max) = match purpose {
+async fn search_entries(
+    call: &Call,
+    query: &v1::AuditQuery,
+    purpose: Purpose,
+) -> Result<v1::AuditList, Problem> {
+    let projects = queried_projects(call, query).await?;
+    let (limit_default, limit_max) = match purpose {
         Purpose::List => (LIMIT_DEFAULT, LIMIT_MAX),
         Purpose::Export => (AUDIT_EXPORT_MAX, AUDIT_EXPORT_MAX),
     };
 
     let mut invalid = Invalid::default();
-    let most = invalid.number("limit", query.limit, limit, 1..=limit_max) as usize;
+    let most = invalid.number("limit", query.limit, limit_default, 1..=limit_max) as usize;
     let since = invalid.take("since", query.since.as_deref().map(str::parse::<v1::Time>).transpose());
     invalid.check(query.project.is_some() || !query.deleted, "deleted", "needs the name of a project");
     invalid.finish()?;
@@ -112,13 +117,15 @@ async fn found(call: &Call, query: &v1::AuditQuery, purpose: Purpose) -> Result<
         before: query.before,
         since: since.flatten().map_or(Timestamp(0), |since| since.0),
         most,
-        is_wanted: Arc::new(move |entry| wanted.has(entry) && is_visible(&identity, entry)),
+        is_wanted: Arc::new(move |entry| wanted.matches(entry) && is_visible(&identity, entry)),
         verified_by: (purpose == Purpose::Export).then(|| call.state.clone()),
     };
 
     let found = call.cluster().search_audit(search).await?;
-    let export =
-        found.check.as_ref().map(|check| export(call, filter(call, query, &projects), check)).transpose()?;
+    let export = match &found.check {
+        Some(check) => Some(export_metadata(call, describe_filter(call, query, &projects), check)?),
+        None => None,
+    };
     let city = call.state.city.as_ref().ok_or_else(|| Problem::from(Rejection::NotInitialised))?;
 
     let mut items = view::audit::entries(&call.state, &found.entries, |rejection| call.concealed(rejection));
@@ -136,7 +143,7 @@ async fn found(call: &Call, query: &v1::AuditQuery, purpose: Purpose) -> Result<
 
 /// Returns the id and name of the project that the query names. If no such project exists, returns the
 /// deleted projects that had that name.
-async fn projects(call: &Call, query: &v1::AuditQuery) -> Result<Vec<(ProjectId, String)>, Problem> {
+async fn queried_projects(call: &Call, query: &v1::AuditQuery) -> Result<Vec<(ProjectId, String)>, Problem> {
     let Some(text) = query.project.as_deref() else { return Ok(Vec::new()) };
     let unknown = match call.find_project(text) {
         Ok(project) if !query.deleted => {
@@ -154,6 +161,12 @@ async fn projects(call: &Call, query: &v1::AuditQuery) -> Result<Vec<(ProjectId,
         return Err(unknown);
     }
 
+    let deleted = deleted_projects(call, text).await?;
+    if deleted.is_empty() { Err(unknown) } else { Ok(deleted) }
+}
+
+/// Searches the audit log for the deleted projects with this name or id.
+async fn deleted_projects(call: &Call, text: &str) -> Result<Vec<(ProjectId, String)>, Problem> {
     let name = text.rsplit('/').next().unwrap_or(text).to_owned();
     let state = call.state.clone();
     let seen = Mutex::new(BTreeSet::new());
@@ -169,12 +182,10 @@ async fn projects(call: &Call, query: &v1::AuditQuery) -> Result<Vec<(ProjectId,
 
     let search =
         AuditSearch { before: None, since: Timestamp(0), most: NAMESAKES_MAX, is_wanted, verified_by: None };
-    let found = call.cluster().search_audit(search).await?.entries;
-    let found: Vec<_> = found
-        .iter()
-        .filter_map(|entry| Some((entry.note.project?, entry.note.name.as_ref()?.to_string())))
-        .collect();
-    if found.is_empty() { Err(unknown) } else { Ok(found) }
+    let entries = call.cluster().search_audit(search).await?.entries;
+    let projects =
+        entries.iter().filter_map(|entry| Some((entry.note.project?, entry.note.name.as_ref()?.to_string())));
+    Ok(projects.collect())
 }
 
 /// Replaces the id of a deleted project with its name, where the query or another entry has it.
@@ -192,7 +203,7 @@ fn name_deleted_projects(items: &mut [v1::AuditEntry], queried: &[(ProjectId, St
 }
 
 /// Describes each filter condition that leaves entries out of an export.
-fn filter(call: &Call, query: &v1::AuditQuery, projects: &[(ProjectId, String)]) -> Vec<String> {
+fn describe_filter(call: &Call, query: &v1::AuditQuery, projects: &[(ProjectId, String)]) -> Vec<String> {
     let projects: Vec<_> = projects.iter().map(|(id, name)| format!("{name} ({id})")).collect();
     let conditions = [
         (!projects.is_empty()).then(|| format!("project {}", projects.join(" or "))),
@@ -209,7 +220,11 @@ fn filter(call: &Call, query: &v1::AuditQuery, projects: &[(ProjectId, String)])
 
 /// Builds the metadata of an export. Fails if the audit files were altered, because a server must not sign
 /// their contents.
-fn export(call: &Call, filter: Vec<String>, check: &AuditCheck) -> Result<Box<v1::AuditExport>, Problem> {
+fn export_metadata(
+    call: &Call,
+    filter: Vec<String>,
+    check: &AuditCheck,
+) -> Result<Box<v1::AuditExport>, Problem> {
     let node = node_reference(&call.state, call.cluster().node());
     if let Some(fault) = check.changed.first() {
         let detail = format!("the audit log on {} was changed, so it is not signed", node.name);
@@ -233,7 +248,7 @@ fn export(call: &Call, filter: Vec<String>, check: &AuditCheck) -> Result<Box<v1
 
 /// Returns the ranges of audit entries that are missing on every node. Gaps before `complete_after`, the
 /// index from which the log is expected to be complete, are ignored.
-fn lost(state: &State, checks: &[&AuditCheck]) -> Vec<(u64, u64)> {
+fn missing_everywhere(state: &State, checks: &[&AuditCheck]) -> Vec<(u64, u64)> {
     if checks.len() != state.nodes.len() {
         return Vec::new();
     }
@@ -241,11 +256,17 @@ fn lost(state: &State, checks: &[&AuditCheck]) -> Vec<(u64, u64)> {
 
     let mut lost = vec![(after, u64::MAX)];
     for check in checks {
-        let pairs = lost.iter().flat_map(|lost| check.missing.iter().map(move |gap| (lost, gap)));
-        let common = pairs.map(|(&(lost_after, lost_before), &(gap_after, gap_before))| {
-            (lost_after.max(gap_after), lost_before.min(gap_before))
-        });
-        lost = common.filter(|(after, before)| after + 1 < *before).collect();
+        let mut overlaps = Vec::new();
+        for &(lost_after, lost_before) in &lost {
+            for &(gap_after, gap_before) in &check.missing {
+                let overlap_after = lost_after.max(gap_after);
+                let overlap_before = lost_before.min(gap_before);
+                if overlap_after + 1 < overlap_before {
+                    overlaps.push((overlap_after, overlap_before));
+                }
+            }
+        }
+        lost = overlaps;
     }
     lost
 }
@@ -260,7 +281,10 @@ pub(crate) async fn check(call: Call, Params(query): Params<v1::AuditCheckQuery>
     let checks = join_all(nodes.iter().map(|node| call.cluster().call(*node, CheckAudit {}, SLOW)));
     let oldest = join_all(nodes.iter().map(|node| call.cluster().call(*node, GetOldestAuditTime {}, QUICK)));
     let (checks, oldest) = tokio::join!(checks, oldest);
-    let lost = view::audit::gaps(&lost(&call.state, &checks.iter().flatten().collect::<Vec<_>>()));
+
+    let answered: Vec<_> = checks.iter().flatten().collect();
+    let lost = view::audit::gaps(&missing_everywhere(&call.state, &answered));
+
     let items = nodes.into_iter().zip(checks).zip(oldest);
     let items = items.map(|((node, check), oldest)| {
         view::audit::audit_check(node_reference(&call.state, node), check, oldest.ok().flatten())

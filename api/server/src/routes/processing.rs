@@ -8,7 +8,7 @@ use scp_api_core::{
     view::project_reference,
 };
 use scp_model::{
-    Kind, Name, Subject, Timestamp,
+    Kind, Name, ResourceKey, Subject, Timestamp,
     backup::{
         schedule::{BackupSchedule, Every},
         target::{BackupTarget, RepositoryKey, TargetLocation},
@@ -44,51 +44,56 @@ pub(crate) async fn show_processing(call: Call, Params(query): Params<v1::OneQue
 
 fn activity(state: &State, project: &Project, places: &v1::Where) -> v1::ProcessingActivity {
     let reference = project_reference(state, project.id);
-    let own = || {
-        places
-            .holdings
-            .iter()
-            .filter(|holding| holding.project.as_ref().is_some_and(|project| project.id == reference.id))
-    };
+    let now = places.answered_at.0;
 
-    let known = own().filter(|holding| holding.country != v1::COUNTRY_UNKNOWN);
-    let locations: BTreeSet<String> =
-        known.map(|holding| format!("{} ({})", holding.country, holding.legal_basis)).collect();
-
-    let outside = own().filter_map(|holding| {
-        Some(format!(
-            "{} {}, {}",
-            holding.kind.replace('_', " "),
-            holding.name,
-            holding.outside.as_ref()?.place
-        ))
-    });
+    let mut locations = BTreeSet::new();
+    let mut outside_copies = Vec::new();
+    for holding in &places.holdings {
+        if holding.project.as_ref().is_none_or(|owner| owner.id != reference.id) {
+            continue;
+        }
+        if holding.country != v1::COUNTRY_UNKNOWN {
+            locations.insert(format!("{} ({})", holding.country, holding.legal_basis));
+        }
+        if let Some(outside) = &holding.outside {
+            let kind = holding.kind.replace('_', " ");
+            outside_copies.push(format!("{kind} {}, {}", holding.name, outside.place));
+        }
+    }
 
     let rules =
         state.residency.projects.get(&project.id).map(|project| project.rules.clone()).unwrap_or_default();
     let notes = state.tenancy.annotations.get(&Subject::Project(project.id));
+    let department = state.name_of(Subject::Department(project.department));
+
     v1::ProcessingActivity {
-        department: state
-            .name_of(Subject::Department(project.department))
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        department: department.map(ToString::to_string).unwrap_or_default(),
         purposes: notes.map(|notes| notes.description.clone()).filter(|text| !text.is_empty()),
         legal_basis: notes.and_then(|notes| notes.metadata.get("legal-basis").cloned()),
         systems: systems(state, project),
         data_classes: rules.classes.iter().map(ToString::to_string).collect(),
         policy: rules.policy.clauses.iter().map(|clause| clause.sentence()).collect(),
         locations: locations.into_iter().collect(),
-        outside_copies: outside.collect(),
-        partner_cities: partners(state, project, places.answered_at.0),
-        mail_relay: if resources(state, project, Kind::App).next().is_some() {
-            state.app_settings().mail.as_ref().map(|relay| LoginUrl::read(&relay.url).without_secrets())
-        } else {
-            None
-        },
-        retention: retention(state, project, places.answered_at.0),
+        outside_copies,
+        partner_cities: partners(state, project, now),
+        mail_relay: mail_relay(state, project),
+        retention: retention(state, project, now),
         last_test_restores: test_restores(state, project),
         project: reference,
     }
+}
+
+/// The URL of the mail relay, if the project has an application, which could send mail through it.
+fn mail_relay(state: &State, project: &Project) -> Option<String> {
+    if !has_any(state, project, Kind::App) {
+        return None;
+    }
+    let relay = state.app_settings().mail.as_ref()?;
+    Some(LoginUrl::read(&relay.url).without_secrets())
+}
+
+fn has_any(state: &State, project: &Project, kind: Kind) -> bool {
+    resources(state, project, kind).next().is_some()
 }
 
 fn resources<'a>(state: &'a State, project: &'a Project, kind: Kind) -> impl Iterator<Item = &'a Resource> {
@@ -97,37 +102,40 @@ fn resources<'a>(state: &'a State, project: &'a Project, kind: Kind) -> impl Ite
 
 fn systems(state: &State, project: &Project) -> Vec<String> {
     let vms = state.compute.vms.values().filter(|vm| vm.spec.project == project.id);
-    let kinds = [Kind::App, Kind::Database, Kind::Volume].into_iter();
-    let others = kinds
-        .flat_map(|kind| resources(state, project, kind))
-        .map(|resource| Subject::Resource(resource.key()));
-    let all: BTreeSet<String> =
-        vms.map(|vm| Subject::Vm(vm.id)).chain(others).map(|subject| state.title(subject)).collect();
-    all.into_iter().collect()
+    let mut titles: BTreeSet<String> = vms.map(|vm| state.title(Subject::Vm(vm.id))).collect();
+    for kind in [Kind::App, Kind::Database, Kind::Volume] {
+        for resource in resources(state, project, kind) {
+            titles.insert(state.title(Subject::Resource(resource.key())));
+        }
+    }
+    titles.into_iter().collect()
 }
 
 /// Lists the project's partner cities. A suspended treaty counts, because it can be resumed at any time.
 fn partners(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
-    let partners = state.each::<Treaty>().filter(|(city, treaty)| {
+    let mut lines = Vec::new();
+    for (city, treaty) in state.each::<Treaty>() {
         let may_see = now < treaty.until
             && treaty.questions.contains(&Question::Projects)
             && state.class_of_project(project.id) <= treaty.data
             && state.forbids_project(project.id, treaty.country, now).is_none();
-        let location = TargetLocation::Partner { city: city.name.clone() };
-        may_see
-            || targets(state, project, now).any(|(_, target)| target.access.location == location)
-            || state.bars_from_vault(&city.name, Subject::Project(project.id), now).is_none()
-    });
+        if may_see || stores_backups(state, &city.name, project, now) {
+            let basis = state.law_in(treaty.country).basis.at(now);
+            let until = Day::of(treaty.until);
+            lines.push(format!(
+                "{} in {} ({basis}), controller {}, until {until}",
+                city.name, treaty.country, treaty.controller
+            ));
+        }
+    }
+    lines
+}
 
-    let phrase = |(city, treaty): (&Resource, &Treaty)| {
-        let basis = state.law_in(treaty.country).basis.at(now);
-        let until = Day::of(treaty.until);
-        format!(
-            "{} in {} ({basis}), controller {}, until {until}",
-            city.name, treaty.country, treaty.controller
-        )
-    };
-    partners.map(phrase).collect()
+/// Whether a partner city stores the project's backups, in a backup target or in a vault.
+fn stores_backups(state: &State, city: &Name, project: &Project, now: Timestamp) -> bool {
+    let location = TargetLocation::Partner { city: city.clone() };
+    targets(state, project, now).any(|(_, target)| target.access.location == location)
+        || state.bars_from_vault(city, Subject::Project(project.id), now).is_none()
 }
 
 /// The backup targets that store the project's backups.
@@ -137,9 +145,8 @@ fn targets<'a>(
     now: Timestamp,
 ) -> impl Iterator<Item = (&'a Name, &'a BackupTarget)> {
     state.backups.targets.iter().filter(move |(name, _)| {
-        state
-            .bars_from_target(&RepositoryKey { target: Name::clone(name), project: Some(project.id) }, now)
-            .is_none()
+        let repository = RepositoryKey { target: Name::clone(name), project: Some(project.id) };
+        state.bars_from_target(&repository, now).is_none()
     })
 }
 
@@ -153,56 +160,60 @@ fn schedules<'a>(
 
 fn retention(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
     let days = |seconds: u64| count(seconds.div_ceil(DAY_S) as usize, "day");
-    let trash = format!("trash: {}", days(state.trash_retention_s(project.id)));
-    let databases = resources(state, project, Kind::Database).next();
-    let databases = databases.map(|_| format!("backups of databases: {}", days(BACKUP_RETENTION_MS / 1000)));
+    let mut lines = vec![format!("trash: {}", days(state.trash_retention_s(project.id)))];
+    if has_any(state, project, Kind::Database) {
+        lines.push(format!("backups of databases: {}", days(BACKUP_RETENTION_MS / 1000)));
+    }
 
-    let schedules = schedules(state, project).map(|(resource, schedule)| {
+    for (resource, schedule) in schedules(state, project) {
         let unit = match schedule.every {
             Every::Hour => "hour",
             Every::Day => "day",
             Every::Week => "week",
         };
-        format!("backup schedule {}: {}", resource.name, count(schedule.keep.into(), unit))
-    });
+        lines.push(format!("backup schedule {}: {}", resource.name, count(schedule.keep.into(), unit)));
+    }
 
-    let vaults = state.residency.vaults.iter();
-    let vaults =
-        vaults.filter(|(city, _)| state.bars_from_vault(city, Subject::Project(project.id), now).is_none());
-    let vaults = vaults.map(|(city, vault)| {
-        let keep_s = vault.settings.keep_s;
-        format!("backups in {city}: {0}, and locked for {0} after their deletion", days(keep_s))
-    });
+    for (city, vault) in &state.residency.vaults {
+        if state.bars_from_vault(city, Subject::Project(project.id), now).is_none() {
+            let period = days(vault.settings.keep_s);
+            lines.push(format!("backups in {city}: {period}, and locked for {period} after their deletion"));
+        }
+    }
 
-    let targets = targets(state, project, now).map(|(name, target)| {
-        format!("backups in the target {name}: {}", days(target.settings.retention.span_ms() / 1000))
-    });
-    std::iter::once(trash).chain(databases).chain(schedules).chain(vaults).chain(targets).collect()
+    for (name, target) in targets(state, project, now) {
+        let period = days(target.settings.retention.span_ms() / 1000);
+        lines.push(format!("backups in the target {name}: {period}"));
+    }
+    lines
 }
 
 fn test_restores(state: &State, project: &Project) -> Vec<String> {
-    let day = |at: Option<Timestamp>| {
-        at.filter(|at| at.0 > 0).map_or_else(|| "never".into(), |at| Day::of(at).to_string())
-    };
-    let databases = resources(state, project, Kind::Database).map(|resource| {
+    let mut lines = Vec::new();
+    for resource in resources(state, project, Kind::Database) {
         let checked_at = state.storage.databases.get(&resource.id).map(|status| status.backup.checked_at);
-        format!("database {}: {}", resource.name, day(checked_at))
-    });
+        lines.push(format!("database {}: {}", resource.name, day_or_never(checked_at)));
+    }
 
-    let volumes =
-        schedules(state, project).flat_map(|(_, schedule)| &schedule.volumes).map(|(id, backups)| {
-            let volume = Subject::Resource(scp_model::ResourceKey { kind: Kind::Volume, id: *id });
-            format!("{}: {} (read back and compared)", state.title(volume), day(backups.checked_at))
-        });
+    for (_, schedule) in schedules(state, project) {
+        for (id, backups) in &schedule.volumes {
+            let volume = state.title(Subject::Resource(ResourceKey { kind: Kind::Volume, id: *id }));
+            lines.push(format!("{volume}: {} (read back and compared)", day_or_never(backups.checked_at)));
+        }
+    }
 
-    let services = view::backup_catalog::services(state, project.id, &project.name, None).into_iter();
-    let proofs = services.filter_map(|service| {
-        Some(format!(
-            "{} {}: {} (from a backup target)",
-            service.kind,
-            service.name,
-            Day::of(service.proven_at?.0)
-        ))
-    });
-    databases.chain(volumes).chain(proofs).collect()
+    for service in view::backup_catalog::services(state, project.id, &project.name, None) {
+        if let Some(proven_at) = service.proven_at {
+            let day = Day::of(proven_at.0);
+            lines.push(format!("{} {}: {day} (from a backup target)", service.kind, service.name));
+        }
+    }
+    lines
+}
+
+fn day_or_never(time: Option<Timestamp>) -> String {
+    match time {
+        None | Some(Timestamp(0)) => "never".into(),
+        Some(time) => Day::of(time).to_string(),
+    }
 }

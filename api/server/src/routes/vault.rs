@@ -37,17 +37,30 @@ const KEEP_S_MAX: u64 = 400 * DAY_S;
 /// backups lag the vault's by more than this.
 const TARGET_BEHIND_MS_MAX: u64 = 2 * DAY_S * 1000;
 
-fn own(call: &Call, text: &str) -> Result<Name, Problem> {
-    let name = Name::new(text).ok().filter(|name| call.state.residency.vaults.contains_key(name));
-    name.ok_or_else(|| Problem::not_found("vault", text).remedy("List them: scpctl backup vault list"))
+fn no_such_vault(text: &str) -> Problem {
+    Problem::not_found("vault", text).remedy("List them: scpctl backup vault list")
 }
 
+/// Finds the partner in which this city has a vault. Fails unless the treaty still allows backups.
+fn find_usable_vault(call: &Call, text: &str) -> Result<Name, Problem> {
+    find_own_vault(call, text)?;
+    let (city, _) = partner(call, text)?;
+    Ok(city)
+}
+
+/// Finds the partner in which this city has a vault.
+fn find_own_vault(call: &Call, text: &str) -> Result<Name, Problem> {
+    match Name::new(text) {
+        Ok(city) if call.state.residency.vaults.contains_key(&city) => Ok(city),
+        _ => Err(no_such_vault(text)),
+    }
+}
+
+/// Finds the partner whose vault this city hosts, and the node that stores the vault.
 fn hosted(call: &Call, text: &str) -> Result<(Name, NodeId), Problem> {
-    let known = Name::new(text)
-        .ok()
-        .and_then(|name| Some((call.state.residency.hosted_vaults.get(&name)?.node, name)));
-    let missing = || Problem::not_found("vault", text).remedy("List them: scpctl backup vault list");
-    known.map(|(node, name)| (name, node)).ok_or_else(missing)
+    let city = Name::new(text).map_err(|_| no_such_vault(text))?;
+    let vault = call.state.residency.hosted_vaults.get(&city).ok_or_else(|| no_such_vault(text))?;
+    Ok((city, vault.node))
 }
 
 /// Returns the partner's name and the most sensitive data class that its treaty allows. Fails unless the
@@ -60,8 +73,8 @@ pub(super) fn partner(call: &Call, text: &str) -> Result<(Name, DataClass), Prob
     );
 
     let treaty = call.state.vault_treaty(&name, call.cluster().now());
-    let data = treaty.map_err(|why| Problem::new(Code::NoTreaty, why).remedy(remedy))?.1.data;
-    Ok((name, data))
+    let (_, treaty) = treaty.map_err(|why| Problem::new(Code::NoTreaty, why).remedy(remedy))?;
+    Ok((name, treaty.data))
 }
 
 async fn change(mut call: Call, city: Name, change: VaultChange) -> Answer {
@@ -74,20 +87,24 @@ pub(crate) async fn list_vaults(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     let state = &call.state;
     let now = call.cluster().now();
-    call.ok(&v1::VaultList {
-        vaults: state
-            .residency
-            .vaults
-            .iter()
-            .map(|(city, vault)| view::vault(state, city, vault, now))
-            .collect(),
-        hosted: state
-            .residency
-            .hosted_vaults
-            .iter()
-            .map(|(city, vault)| view::hosted(state, city, vault, now))
-            .collect(),
-    })
+
+    let own = state.residency.vaults.iter().map(|(city, vault)| view::vault(state, city, vault, now));
+    let for_partners =
+        state.residency.hosted_vaults.iter().map(|(city, vault)| view::hosted(state, city, vault, now));
+    call.ok(&v1::VaultList { vaults: own.collect(), hosted: for_partners.collect() })
+}
+
+/// The settings that a change starts from: those of the vault, of a backup target in that city, or the defaults.
+fn current_settings(call: &Call, city: &Name, covered: DataClass) -> VaultSettings {
+    if let Some(vault) = call.state.residency.vaults.get(city) {
+        return vault.settings.clone();
+    }
+    if let Some((_, target)) = call.state.target_in(city) {
+        return VaultSettings::of_target(&target.settings);
+    }
+
+    let classes = DataClass::ALL.into_iter().filter(|class| *class <= covered).collect();
+    VaultSettings { every_s: DAY_S, keep_s: KEEP_S, classes }
 }
 
 pub(crate) async fn set_vault(
@@ -97,18 +114,7 @@ pub(crate) async fn set_vault(
 ) -> Answer {
     call.may(Action::TreatyManage, Scope::City)?;
     let (city, covered) = partner(&call, &city)?;
-    let of_target = call.state.target_in(&city).map(|(_, target)| VaultSettings::of_target(&target.settings));
-    let before = call
-        .state
-        .residency
-        .vaults
-        .get(&city)
-        .map(|vault| vault.settings.clone())
-        .or(of_target)
-        .unwrap_or_else(|| {
-            let classes = DataClass::ALL.into_iter().filter(|class| *class <= covered).collect();
-            VaultSettings { every_s: DAY_S, keep_s: KEEP_S, classes }
-        });
+    let before = current_settings(&call, &city, covered);
 
     let class = |text: &String| match text.parse::<DataClass>() {
         Ok(class) if class > covered => {
@@ -117,7 +123,10 @@ pub(crate) async fn set_vault(
         parsed => parsed.map_err(|error| error.to_string()),
     };
 
-    let classes = body.classes.map_or(Ok(before.classes), |texts| texts.iter().map(class).collect());
+    let classes = match body.classes {
+        Some(texts) => texts.iter().map(class).collect(),
+        None => Ok(before.classes),
+    };
     let settings = VaultSettings {
         every_s: body.every_s.unwrap_or(before.every_s),
         keep_s: body.keep_s.unwrap_or(before.keep_s),
@@ -140,14 +149,14 @@ pub(crate) async fn remove_vault(mut call: Call, Path(city): Path<String>) -> An
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
-    let city = own(&call, &city)?;
+    let city = find_own_vault(&call, &city)?;
     call.commit(Command::ChangeVault(Box::new(ChangeVault { city, change: VaultChange::Remove }))).await?;
     call.no_content()
 }
 
 pub(crate) async fn run_vault(call: Call, Path(city): Path<String>) -> Answer {
     call.may(Action::CityResourceManage, Scope::City)?;
-    let city = own(&call, &city).and_then(|_| partner(&call, &city))?.0;
+    let city = find_usable_vault(&call, &city)?;
     change(call, city, VaultChange::BackUp).await
 }
 
@@ -157,7 +166,7 @@ pub(crate) async fn restore_from_vault(
     Body(body): Body<v1::VaultMoment>,
 ) -> Answer {
     call.may(Action::TreatyManage, Scope::City)?;
-    let city = own(&call, &city).and_then(|_| partner(&call, &city))?.0;
+    let city = find_usable_vault(&call, &city)?;
     change(call, city, VaultChange::Restore { to: body.to.map(|time| time.0) }).await
 }
 
@@ -216,11 +225,8 @@ pub(crate) async fn host_vault(
 
 async fn ask_host(call: &Call, city: &str, request: VaultRequest) -> Result<VaultReply, Problem> {
     let (city, node) = hosted(call, city)?;
-    Ok(call
-        .cluster()
-        .call(node, UseHostedVault { city, request }, SLOW)
-        .await?
-        .map_err(ClusterError::refused)?)
+    let reply = call.cluster().call(node, UseHostedVault { city, request }, SLOW).await?;
+    Ok(reply.map_err(ClusterError::refused)?)
 }
 
 pub(crate) async fn list_hosted_backups(
@@ -232,7 +238,8 @@ pub(crate) async fn list_hosted_backups(
     let to = moment.to.map(|time| time.0);
     let mut stored = listing(ask_host(&call, &city, VaultRequest::List { to }).await?)?;
     if let Some(export) = Export::find(&call, &city, to).await? {
-        let keep_s = call.made(call.state.residency.hosted_vaults.get(&hosted(&call, &city)?.0))?.keep_s_max;
+        let (name, _) = hosted(&call, &city)?;
+        let keep_s = call.made(call.state.residency.hosted_vaults.get(&name))?.keep_s_max;
         view::merge(&mut stored, vec![view::stored(STATE, export.stored_at, keep_s * 1000, export.states())]);
     }
 

@@ -36,8 +36,9 @@ pub(crate) async fn read_descriptor(call: Call, Body(body): Body<v1::OvfRead>) -
     let project = call.projects(Action::VmManage).into_iter().next();
     call.may(Action::VmManage, project.map_or(Scope::City, Scope::Project))?;
 
-    let is_base64 = BASE64.decode(body.descriptor_base64.as_bytes()).is_ok();
-    is_base64.then_some(()).ok_or_else(|| Problem::invalid_field("descriptor_base64", "is not base64"))?;
+    if BASE64.decode(body.descriptor_base64.as_bytes()).is_err() {
+        return Err(Problem::invalid_field("descriptor_base64", "is not base64"));
+    }
 
     let staging = &call.server.shared.staging;
     let contents: v1::OvfContents = staging.read(project, Job::ReadDescriptor(body), None, None).await?;
@@ -173,31 +174,34 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
         vm.hardware.firmware.get_or_insert(view::image(&call.state, image).firmware);
     }
 
-    let volume = |(at, (disk, image)): (usize, (&v1::ImportedDisk, Option<&Image>))| {
-        let id = match at {
-            // Use the root volume's id, because a VM that boots from any other volume cannot be restored from
-            // the trash.
-            0 => root_volume_id(VmId(call.made_id())),
-            // Number the ids consecutively, because a VM's volumes are listed in id order.
-            _ => {
-                ResourceId::from_u128((derived(call.made_id(), &[b"disks"]).as_u128() & !0xffff) | at as u128)
-            }
-        };
-
+    let mut volumes = Vec::new();
+    for (index, (disk, image)) in disks.iter().zip(images).enumerate() {
+        let id = volume_id(call, index);
         let least_mib = image.map_or(1, |image| image.content.virtual_size_bytes.div_ceil(1 << 20));
         let order = v1::VolumeCreate {
             id: Some(id.to_string()),
-            name: if at == 0 { vm.name.clone() } else { format!("{}-disk{}", vm.name, at + 1) },
+            name: if index == 0 { vm.name.clone() } else { format!("{}-disk{}", vm.name, index + 1) },
             project: Some(project.to_string()),
             size_mib: Some(disk.size_mib.max(least_mib)),
             image: image.map(|image| image.id.to_string()),
             replicas: vm.disk_replicas,
             ..v1::VolumeCreate::default()
         };
-        NewVolume { key: ResourceKey { kind: Kind::Volume, id }, order }
-    };
+        volumes.push(NewVolume { key: ResourceKey { kind: Kind::Volume, id }, order });
+    }
+    Ok(volumes)
+}
 
-    Ok(disks.iter().zip(images).enumerate().map(volume).collect())
+/// The id of the volume for the disk at `index`.
+fn volume_id(call: &Call, index: usize) -> ResourceId {
+    // Use the root volume's id, because a VM that boots from any other volume cannot be restored from the trash.
+    if index == 0 {
+        return root_volume_id(VmId(call.made_id()));
+    }
+
+    // Number the ids consecutively, because a VM's volumes are listed in id order.
+    let base = derived(call.made_id(), &[b"disks"]).as_u128() & !0xffff;
+    ResourceId::from_u128(base | index as u128)
 }
 
 /// Validates the VM by a dry run, with one blank disk as large as all volumes that are still to be created.
@@ -209,15 +213,14 @@ fn check(call: &Call, project: ProjectId, vm: &v1::VmCreate, volumes: &[NewVolum
     let command = creation(&mut rehearsal, blank)?;
     rehearsal.try_out(Command::CreateVm(Box::new(command)))?;
 
-    match new()
-        .find(|volume| call.state.find_resource(Kind::Volume, Some(project), &volume.order.name).is_some())
-    {
-        None => Ok(()),
-        Some(NewVolume { order: v1::VolumeCreate { name, .. }, .. }) => {
+    for volume in new() {
+        let name = &volume.order.name;
+        if call.state.find_resource(Kind::Volume, Some(project), name).is_some() {
             let taken = Rejection::NameTaken { kind: Kind::Volume.word().into(), name: name.clone() };
-            Err(Problem::from(taken).remedy(format!(
+            return Err(Problem::from(taken).remedy(format!(
                 "Give the VM another name, or look at that volume: scpctl volume show {name}"
-            )))
+            )));
         }
     }
+    Ok(())
 }

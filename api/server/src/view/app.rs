@@ -37,12 +37,14 @@ pub fn router_addresses(state: &State) -> Vec<String> {
 }
 
 fn warnings(state: &State, record: AppRecord<'_>) -> Vec<String> {
-    let root = record.spec.template.program.root_spec();
-    root.filter(|root| super::runtimes::is_end_of_life(state, root))
-        .map(|root| texts::gets_no_security_updates_any(&root).into())
-        .into_iter()
-        .chain(super::app_logins::unknown_logins(state, record))
-        .collect()
+    let mut warnings: Vec<String> = Vec::new();
+    if let Some(root) = record.spec.template.program.root_spec()
+        && super::runtimes::is_end_of_life(state, &root)
+    {
+        warnings.push(texts::gets_no_security_updates_any(&root).into());
+    }
+    warnings.extend(super::app_logins::unknown_logins(state, record));
+    warnings
 }
 
 pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
@@ -60,12 +62,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
     });
 
     let groups = spec.groups.iter().flatten().map(|id| reference(state, Kind::SecurityGroup, *id));
-    let befores = std::iter::once(None).chain(status.releases.values().map(Some));
-    let releases = status
-        .releases
-        .iter()
-        .zip(befores)
-        .map(|((number, stored), before)| release(state, record, *number, stored, before));
+    let persistence = template.persistence.as_ref();
     let path =
         |own: &str| if own.len() > program.prefix.len() { own.to_owned() } else { program.prefix.clone() };
 
@@ -104,19 +101,16 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         databases: bound_databases(state, record),
         logins: super::app_logins::logins(state, record),
         mounts: mounts.collect(),
-        persistent_share: template
-            .persistence
-            .as_ref()
+        persistent_share: persistence
             .map(|persistence| reference(state, Kind::Volume, persistence.share).name),
-        inherited_directories: template
-            .persistence
+        inherited_directories: persistence
             .iter()
             .flat_map(|persistence| persistence.inherited.clone())
             .collect(),
         network: spec.network.map(|network| reference(state, Kind::Network, network)),
         security_groups: groups.collect(),
         cron: spec.cron.iter().map(|(name, job)| (name.to_string(), cron_job(job))).collect(),
-        releases: releases.collect(),
+        releases: releases(state, record),
         tasks: status.tasks.iter().map(|(number, record)| task(*number, record)).collect(),
     }
 }
@@ -196,6 +190,34 @@ fn instance(state: &State, epoch: Epoch, instance: &Instance) -> v1::AppInstance
     }
 }
 
+fn releases(state: &State, app: AppRecord<'_>) -> Vec<v1::AppRelease> {
+    let mut views = Vec::new();
+    let mut before = None;
+    for (number, stored) in &app.status.releases {
+        views.push(release(state, app, *number, stored, before));
+        before = Some(stored);
+    }
+    views
+}
+
+/// Names the parts in which a release differs from the one before it.
+fn changed_parts(old: &Template, new: &Template) -> Vec<String> {
+    let mode = |template: &Template| {
+        template.persistence.as_ref().map(|persistence| (persistence.share, persistence.access))
+    };
+    let parts = [
+        ("package", old.package != new.package),
+        ("settings", old.program != new.program),
+        ("env", old.env != new.env),
+        ("size", old.memory_mib != new.memory_mib || old.vcpus != new.vcpus),
+        ("databases", old.databases != new.databases),
+        ("shares", old.mounts != new.mounts),
+        ("mode", mode(old) != mode(new)),
+        ("restart", old.restarts != new.restarts),
+    ];
+    parts.into_iter().filter(|(_, differs)| *differs).map(|(name, _)| name.to_owned()).collect()
+}
+
 fn release(
     state: &State,
     app: AppRecord<'_>,
@@ -203,23 +225,6 @@ fn release(
     release: &Release,
     before: Option<&Release>,
 ) -> v1::AppRelease {
-    let mode = |template: &Template| {
-        template.persistence.as_ref().map(|persistence| (persistence.share, persistence.access))
-    };
-    let changes = |a: &Template, b: &Template| {
-        let parts = [
-            ("package", a.package != b.package),
-            ("settings", a.program != b.program),
-            ("env", a.env != b.env),
-            ("size", (a.memory_mib, a.vcpus) != (b.memory_mib, b.vcpus)),
-            ("databases", a.databases != b.databases),
-            ("shares", a.mounts != b.mounts),
-            ("mode", mode(a) != mode(b)),
-            ("restart", a.restarts != b.restarts),
-        ];
-        parts.into_iter().filter(|(_, differs)| *differs).map(|(word, _)| word.to_owned()).collect()
-    };
-
     let package = state.compute.images.get(&release.template.package);
     v1::AppRelease {
         number,
@@ -229,7 +234,7 @@ fn release(
         } else {
             None
         },
-        changes: before.map(|before| changes(&before.template, &release.template)).unwrap_or_default(),
+        changes: before.map(|before| changed_parts(&before.template, &release.template)).unwrap_or_default(),
         digest: package.map(|package| package.content.digest.to_string()).unwrap_or_default(),
         created_at: release.created_at.into(),
     }
@@ -265,6 +270,7 @@ pub(crate) fn app_settings(state: &State) -> v1::AppSettings {
 pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::AppSettings {
     let settings = state.app_settings();
     let acme = settings.acme.as_ref();
+    let mail = settings.mail.as_ref();
     let from = &settings.registries;
     let registries =
         [("pypi", &from.pypi), ("npm", &from.npm), ("composer", &from.composer), ("debian", &from.debian)];
@@ -289,14 +295,11 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
             exceptions: proxy.exceptions,
             build_domains: proxy.build_domains,
         }),
-        mail_rewrite_from: settings.mail.as_ref().is_some_and(|mail| mail.rewrites_from),
-        mail_oauth_client: settings
-            .mail
-            .as_ref()
-            .and_then(|mail| Some(mail.oauth.as_ref()?.client_id.clone())),
-        mail_relay: settings.mail.as_ref().map(|mail| LoginUrl::read(&mail.url).masked_password()),
-        mail_sender: settings.mail.as_ref().map(|mail| mail.sender.clone()),
-        acme_directory: settings.acme.as_ref().map(|acme| acme.directory.clone()),
+        mail_rewrite_from: mail.is_some_and(|mail| mail.rewrites_from),
+        mail_oauth_client: mail.and_then(|mail| Some(mail.oauth.as_ref()?.client_id.clone())),
+        mail_relay: mail.map(|mail| LoginUrl::read(&mail.url).masked_password()),
+        mail_sender: mail.map(|mail| mail.sender.clone()),
+        acme_directory: acme.map(|acme| acme.directory.clone()),
         acme_eab_id: acme.and_then(|acme| Some(acme.external_account.as_ref()?.id.clone())),
         acme_dns_server: acme.and_then(|acme| acme.dns.as_ref()).map(super::certificates::dns_server),
         acme_names: acme
@@ -305,7 +308,7 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
             .map(|(name, id)| (name.clone(), project_reference(state, *id)))
             .collect(),
         acme_wildcard: super::certificates::wildcard_order(settings),
-        acme_contact: settings.acme.as_ref().and_then(|acme| acme.contact.clone()),
+        acme_contact: acme.and_then(|acme| acme.contact.clone()),
         registries: registries.collect(),
         runtimes: super::runtimes::list(state, now),
     }

@@ -35,9 +35,9 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
         (Command::ChangeLogins(change), _) => super::providers::changes(state, change),
         (Command::CreateApiToken(create), _) => api_token(state, create),
         (Command::ChangeResource(change), Some(AuditPrevious::Spec(before))) => {
-            // Unwrap the spec, which is serialised as a JSON object whose only key is its kind.
-            let inner = |spec: Value| spec.as_object().and_then(|object| object.values().next().cloned());
-            compared(&inner(json(before)).unwrap_or_default(), &inner(json(&change.spec)).unwrap_or_default())
+            let before = variant_content(before).unwrap_or_default();
+            let after = variant_content(&change.spec).unwrap_or_default();
+            compared(&before, &after)
         }
         (Command::CreateResource(create), _) => match &create.spec {
             Spec::AppSettings(settings) => compared(&json(&AppSettings::default()), &json(settings)),
@@ -60,20 +60,18 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
         }
         (Command::SetDataClass(change), _) => vec![format!("class = {}", listed(change.class, ""))],
         (Command::SetLegalBasis(change), _) => {
-            vec![format!(
-                "{} = {}",
-                change.country,
-                change.basis.map_or("default".into(), |basis| basis.to_string())
-            )]
+            let basis = change.basis.map_or("default".into(), |basis| basis.to_string());
+            vec![format!("{} = {basis}", change.country)]
         }
         (Command::SetJoinApproval(change), _) => vec![format!("required = {}", change.is_required)],
         (Command::SetTunnelEncryption(change), _) => vec![format!("encrypted = {}", change.is_on)],
         (Command::ChangeTarget(change), _) => super::backup_targets::changes(change),
         (Command::ChangeVault(command), _) => {
-            let details =
-                json(&command.change).as_object().and_then(|object| object.values().next().cloned());
-            let details = details.map(|details| compared(&Value::Null, &details)).unwrap_or_default();
-            std::iter::once(format!("city = {}", command.city)).chain(details).collect()
+            let mut lines = vec![format!("city = {}", command.city)];
+            if let Some(details) = variant_content(&command.change) {
+                lines.extend(compared(&Value::Null, &details));
+            }
+            lines
         }
         (Command::SetTrashRetention(change), _) => vec![format!("retention_s = {}", change.retention_s)],
         (Command::AllowDatabaseExtension(change), _) => {
@@ -81,13 +79,13 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
         }
         (Command::ChangeEgress(change), _) => {
             let allowed = change.allow.iter().map(|allowance| format!("allow {}", json(allowance)));
-            allowed
-                .chain(change.revoke.iter().map(|allowance| format!("revoke {}", json(allowance))))
-                .collect()
+            let revoked = change.revoke.iter().map(|allowance| format!("revoke {}", json(allowance)));
+            allowed.chain(revoked).collect()
         }
         (Command::ChangeVm(change), _) => {
             let name = change.name.iter().map(|name| format!("name = {name}"));
-            name.chain(change.size.iter().map(|size| format!("flavor = {}", size.flavor))).collect()
+            let flavor = change.size.iter().map(|size| format!("flavor = {}", size.flavor));
+            name.chain(flavor).collect()
         }
         (Command::ChangeImage(command), _) => {
             let is_setting = |change: &&ImageChange| {
@@ -146,7 +144,7 @@ fn user(state: &State, update: &UpdateUser, previous: Option<&AuditPrevious>) ->
     let mut all = match (&update.city_roles, previous) {
         (None, _) => Vec::new(),
         (Some(roles), Some(AuditPrevious::CityRoles(before))) => city_roles(before, roles),
-        (Some(roles), _) => vec![format!("city roles = {}", listed(roles.iter().map(word), ","))],
+        (Some(roles), _) => vec![format!("city roles = {}", listed(roles.iter().map(role_name), ","))],
     };
     all.extend(update.grants.iter().map(|(project, role)| grant(state, *project, *role)));
     all.extend(update.enabled.map(|enabled| if enabled { "enable" } else { "disable" }.to_owned()));
@@ -161,14 +159,15 @@ fn user(state: &State, update: &UpdateUser, previous: Option<&AuditPrevious>) ->
 }
 
 fn city_roles(before: &BTreeSet<CityRole>, after: &BTreeSet<CityRole>) -> Vec<String> {
-    let granted = after.difference(before).map(|role| format!("grant city role {}", word(role)));
-    granted.chain(before.difference(after).map(|role| format!("revoke city role {}", word(role)))).collect()
+    let granted = after.difference(before).map(|role| format!("grant city role {}", role_name(role)));
+    let revoked = before.difference(after).map(|role| format!("revoke city role {}", role_name(role)));
+    granted.chain(revoked).collect()
 }
 
 fn grant(state: &State, project: ProjectId, role: Option<ProjectRole>) -> String {
     let project = project_reference(state, project).name;
     match role {
-        Some(role) => format!("grant role {} in project {project}", word(role)),
+        Some(role) => format!("grant role {} in project {project}", role_name(role)),
         None => format!("revoke role in project {project}"),
     }
 }
@@ -176,17 +175,24 @@ fn grant(state: &State, project: ProjectId, role: Option<ProjectRole>) -> String
 fn api_token(state: &State, token: &CreateApiToken) -> Vec<String> {
     let owner =
         state.tenancy.users.get(&token.user).map_or(token.user.to_string(), |user| user.name.to_string());
-    let parts = [
-        Some(format!("user = {owner}")),
-        token.limits.project.map(|project| format!("project = {}", project_reference(state, project).name)),
-        token.limits.role.map(|role| format!("role = {}", word(role))),
-        token.limits.is_read_only.then(|| "read-only".to_owned()),
-        token.expires_at.map(|at| format!("expires = {}", v1::Time(at))),
-    ];
-    parts.into_iter().flatten().collect()
+
+    let mut lines = vec![format!("user = {owner}")];
+    if let Some(project) = token.limits.project {
+        lines.push(format!("project = {}", project_reference(state, project).name));
+    }
+    if let Some(role) = token.limits.role {
+        lines.push(format!("role = {}", role_name(role)));
+    }
+    if token.limits.is_read_only {
+        lines.push("read-only".to_owned());
+    }
+    if let Some(expires_at) = token.expires_at {
+        lines.push(format!("expires = {}", v1::Time(expires_at)));
+    }
+    lines
 }
 
-fn word(role: impl std::fmt::Debug) -> String {
+fn role_name(role: impl std::fmt::Debug) -> String {
     format!("{role:?}").to_lowercase()
 }
 
@@ -197,6 +203,11 @@ fn listed(items: impl IntoIterator<Item = impl ToString>, separator: &str) -> St
 
 fn json(value: &impl Serialize) -> Value {
     serde_json::to_value(value).unwrap_or_default()
+}
+
+/// The content of an enum's variant, which is serialised as a JSON object whose only key is the variant's name.
+fn variant_content(value: &impl Serialize) -> Option<Value> {
+    json(value).as_object()?.values().next().cloned()
 }
 
 fn compared(before: &Value, after: &Value) -> Vec<String> {
@@ -221,23 +232,17 @@ fn compare(path: &str, before: &Value, after: &Value, all: &mut Vec<String>) {
         return;
     }
 
-    // Do not compare arrays of numbers item by item: they are the bytes of digests or keys, which must not be shown.
-    let items = |value: &Value| value.as_array().filter(|items| !items.iter().any(Value::is_number)).cloned();
-    if let Some((before, after)) = items(before).zip(items(after)) {
-        let item = |value: &Value| shown(value).unwrap_or_else(|| "an item".into());
-        all.extend(
-            after
-                .iter()
-                .filter(|element| !before.contains(element))
-                .map(|element| format!("add {} to {path}", item(element))),
-        );
-        all.extend(
-            before
-                .iter()
-                .filter(|element| !after.contains(element))
-                .map(|element| format!("remove {} from {path}", item(element))),
-        );
-
+    if let (Some(old_items), Some(new_items)) = (before.as_array(), after.as_array())
+        && !is_bytes(before)
+        && !is_bytes(after)
+    {
+        let describe = |item: &Value| shown(item).unwrap_or_else(|| "an item".into());
+        for added in new_items.iter().filter(|item| !old_items.contains(item)) {
+            all.push(format!("add {} to {path}", describe(added)));
+        }
+        for removed in old_items.iter().filter(|item| !new_items.contains(item)) {
+            all.push(format!("remove {} from {path}", describe(removed)));
+        }
         return;
     }
 
@@ -249,10 +254,20 @@ fn compare(path: &str, before: &Value, after: &Value, all: &mut Vec<String>) {
     });
 }
 
+/// Whether the value is an array of numbers. These are the bytes of a digest or a key, which must not be shown.
+fn is_bytes(value: &Value) -> bool {
+    value.as_array().is_some_and(|items| items.iter().any(Value::is_number))
+}
+
+/// The value as text, or `None` if it is too long or may be a secret.
 fn shown(value: &Value) -> Option<String> {
-    let is_bytes = value.as_array().is_some_and(|items| items.iter().any(Value::is_number));
     // Show only the URL of a mail relay or a mirror, and strip the digest of its credentials that follows.
-    let url = value.as_str().and_then(|text| text.split_once(&format!(" {DIGEST_PREFIX}")));
-    Some(url.map_or_else(|| value.to_string(), |(url, _)| Value::from(url).to_string()))
-        .filter(|text| !is_bytes && text.len() <= VALUE_BYTES_MAX && !text.contains(DIGEST_PREFIX))
+    let url_and_digest = value.as_str().and_then(|text| text.split_once(&format!(" {DIGEST_PREFIX}")));
+    let text = match url_and_digest {
+        Some((url, _)) => Value::from(url).to_string(),
+        None => value.to_string(),
+    };
+
+    let is_hidden = is_bytes(value) || text.len() > VALUE_BYTES_MAX || text.contains(DIGEST_PREFIX);
+    if is_hidden { None } else { Some(text) }
 }

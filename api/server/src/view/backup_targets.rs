@@ -124,8 +124,8 @@ impl TargetView<'_> {
     fn removal(&self) -> (u64, Vec<String>) {
         let state = self.state;
         let deleted = self.state.deleted_projects_with_backups();
-        let mut deleting = 0;
 
+        let mut deleting = 0;
         let mut is_stuck = false;
         let mut losses = Vec::new();
         for (key, repository) in state.backups.repositories.iter().filter(|(key, _)| key.target == *self.name)
@@ -188,7 +188,10 @@ impl TargetView<'_> {
             Some(_) | None => None,
         };
         let message = match damage {
-            Some(_) if !repository.status.broken.is_empty() => self.broken(&owner, repository).0,
+            Some(_) if !repository.status.broken.is_empty() => {
+                let (message, _) = self.describe_broken(&owner, repository);
+                message
+            }
             Some((_, why)) => message::backups_damaged(&owner, self.name, self.names.words(why)),
             None => {
                 let why = self.names.words(&repository.status.failures.get(&task)?.why);
@@ -294,18 +297,20 @@ impl TargetView<'_> {
     }
 
     /// Returns the warning message and remedy for backup snapshots whose data is incomplete.
-    fn broken(&self, owner: &str, repository: &Repository) -> (Message, Text) {
+    fn describe_broken(&self, owner: &str, repository: &Repository) -> (Message, Text) {
         let name = self.name;
         let broken = &repository.status.broken;
-        let items =
-            broken.keys().map(|id| match repository.catalog.get(id).map(|entry| &entry.backup.item) {
+        let mut titles: BTreeSet<String> = BTreeSet::new();
+        for id in broken.keys() {
+            titles.insert(match repository.catalog.get(id).map(|entry| &entry.backup.item) {
                 Some(object) => {
                     titled(object.kind.word(), &self.names.of(&object.name, object.subject.id())).into()
                 }
                 None => "unlisted snapshots".to_owned(),
             });
+        }
+        let items = Vec::from_iter(titles);
 
-        let items: Vec<String> = items.collect::<BTreeSet<_>>().into_iter().collect();
         let repair =
             texts::if_target_files_can_be().colon(&format!("scpctl backup target run {name} --wait"));
         let remedy = repair
@@ -324,7 +329,7 @@ impl TargetView<'_> {
         if let Some((at, why)) = &status.damage {
             let (message, remedy) = match status.broken.is_empty() {
                 true => (message::backups_damaged(&owner, name, names.words(why)), remedy.clone()),
-                false => self.broken(&owner, repository),
+                false => self.describe_broken(&owner, repository),
             };
             out.add_coded("backups_damaged", &message, &remedy)
                 .about(about(key.owner()))

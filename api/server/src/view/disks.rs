@@ -71,25 +71,31 @@ fn system_disks(state: &State, seen: &Seen, out: &mut Warnings) {
 
 pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     system_disks(state, seen, out);
-    state.storage.disks.iter().for_each(|((node, id), disk)| added_disk(state, *node, *id, disk, seen, out));
+    for ((node, id), disk) in &state.storage.disks {
+        added_disk(state, *node, *id, disk, seen, out);
+    }
     old_heads(state, seen, out);
     sans_and_exports(state, seen, out);
-
-    let mut lost = Vec::new();
-    let mut gone = Vec::new();
-    let mut needed = BTreeSet::new();
     data_loss(state, seen, out);
     restoring(state, seen, out);
     snapshots(state, seen, out);
     blocked_reverts(state, seen, out);
     damaged_blocks(state, seen, out);
+    unavailable_volumes(state, seen, out);
+    file_disks(state, seen, out);
+}
 
+/// Warns of volumes whose current replicas are all unreachable, or lost.
+fn unavailable_volumes(state: &State, seen: &Seen, out: &mut Warnings) {
+    let mut unreachable = Vec::new();
+    let mut gone = Vec::new();
+    let mut needed = BTreeSet::new();
     for volume in state.resources_of(Kind::Volume).filter(|volume| state.data_loss(volume.id).is_none()) {
         match copies(state, volume) {
             Copies::Gone => gone.push(seen.names.of(&volume.name, volume.id)),
-            Copies::Some => {}
-            Copies::None => {
-                lost.push(seen.names.of(&volume.name, volume.id));
+            Copies::Usable => {}
+            Copies::Unreachable => {
+                unreachable.push(seen.names.of(&volume.name, volume.id));
                 needed.extend(
                     state.storage.volumes.get(&volume.id).into_iter().flat_map(|volume| volume.in_sync()),
                 );
@@ -97,9 +103,9 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         }
     }
 
-    if !lost.is_empty() {
-        let count = plural(lost.len() as u64, Noun::Volume);
-        let message = texts::whose_in_sync_replicas_all(&count, &named(&lost));
+    if !unreachable.is_empty() {
+        let count = plural(unreachable.len() as u64, Noun::Volume);
+        let message = texts::whose_in_sync_replicas_all(&count, &named(&unreachable));
         let servers: Vec<String> = needed.into_iter().map(|node| node_reference(state, node).name).collect();
         let remedy = texts::bring_back_servers_or_disks(&named(&servers));
         out.add("volume_unavailable", message, remedy).critical();
@@ -112,7 +118,10 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         out.add("volume_lost", message, super::backup_targets::remedy_for_loss(state).unwrap_or(remedy))
             .critical();
     }
+}
 
+/// Warns of VMs of an earlier release whose disk is still a file on one server.
+fn file_disks(state: &State, seen: &Seen, out: &mut Warnings) {
     if !state.compute.file_disks.is_empty() {
         let count = plural(state.compute.file_disks.len() as u64, Noun::Vm);
         let vms = state.compute.file_disks.iter().filter_map(|vm| state.compute.vms.get(vm));
@@ -192,7 +201,8 @@ fn blocked_reverts(state: &State, seen: &Seen, out: &mut Warnings) {
         let status = state.storage.volumes.get(&volume.id)?;
         let lacks_source =
             state.revert_sources(status.reverting.filter(|revert| revert.is_checked)?).is_empty();
-        Some((volume, lacks_source.then_some(RevertFault::Unreachable).or(status.revert_fault)?))
+        let fault = if lacks_source { RevertFault::Unreachable } else { status.revert_fault? };
+        Some((volume, fault))
     });
 
     for (volume, fault) in blocked.take(WARNINGS_EACH) {
@@ -268,7 +278,9 @@ fn damaged_blocks(state: &State, seen: &Seen, out: &mut Warnings) {
 fn added_disk(state: &State, node: NodeId, id: DiskId, disk: &Disk, seen: &Seen, out: &mut Warnings) {
     let on = node_reference(state, node).name;
     let name = &disk.seen.name;
-    if let Some((why, since)) = disk.seen.fault.as_ref().zip(disk.faulty_since) {
+    if let Some(why) = &disk.seen.fault
+        && let Some(since) = disk.faulty_since
+    {
         let copies = plural_copies(state.copies_on(node, id).count());
         let message = texts::disk_cannot_be_used_volumes(&name, &on, &why, &copies);
         let remedy =
@@ -277,7 +289,7 @@ fn added_disk(state: &State, node: NodeId, id: DiskId, disk: &Disk, seen: &Seen,
         return;
     }
 
-    let free = seen.live.get(&node).and_then(|said| said.disks_mib_free.get(&LiveNode::short(id)));
+    let free = seen.live.get(&node).and_then(|live| live.disks_mib_free.get(&LiveNode::short(id)));
     let Some(percent) = free.map(|free| percent_full(*free, disk.seen.size_mib)) else { return };
     if percent >= NEARLY_FULL_PERCENT {
         let message = texts::disk_full_guests_whose_disks_there(&name, &on, &percent);
@@ -298,8 +310,8 @@ fn plural_copies(count: usize) -> Text {
 
 /// Classifies a volume by its up-to-date replicas on servers that are up.
 enum Copies {
-    Some,
-    None,
+    Usable,
+    Unreachable,
     /// No server, up or down, has a replica.
     Gone,
 }
@@ -308,8 +320,8 @@ fn copies(state: &State, resource: &Resource) -> Copies {
     match state.storage.volumes.get(&resource.id).filter(|status| status.fill.is_none()) {
         Some(status) if status.is_lost() => Copies::Gone,
         Some(status) if !status.replicas.is_empty() && state.openable(status).next().is_none() => {
-            Copies::None
+            Copies::Unreachable
         }
-        Some(_) | None => Copies::Some,
+        Some(_) | None => Copies::Usable,
     }
 }

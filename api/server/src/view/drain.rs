@@ -10,7 +10,9 @@ use scp_model::{
     EventKind, Kind, NodeId, ResourceKey, Subject, Text, Timestamp, Unit,
     health::impact::{Cause, Departure, Effect, Impact, Pause, Remedy},
     image::Image,
-    message, texts as terms,
+    message,
+    resource::Resource,
+    texts as terms,
     unit::sandbox::Power,
     vm::Vm,
 };
@@ -29,7 +31,6 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
     let staying = &impact.staying;
     let vms: Vec<&Vm> = state.vms_on(node).filter(|vm| !vm.is_deleting()).collect();
     let stays = |vm: &Vm| staying.iter().any(|staying| staying.unit == Unit::Vm(vm.id));
-    let loses_its_disk = |vm: &&&Vm| state.root_of(vm.id).is_none() && !stays(vm);
 
     let mut staying_vms = Vec::new();
     let mut staying_databases = Vec::new();
@@ -48,20 +49,15 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
     }
 
     let leaving = vms.iter().filter(|vm| vm.spec.power == Power::Running && !stays(vm));
-    let restart = |vm: &&Vm| {
-        let why = state.migration_target(vm).err()?;
-        // Filter the placement error through `names`, because it may name VMs that the caller may not see.
-        let why = state.why_not_live(vm).map_or_else(|| names.words(&why).into(), String::from);
-        Some(v1::StayingVm { vm: vm_reference(vm, names), why })
-    };
-
-    let restarted: Vec<_> = leaving.clone().filter_map(restart).collect();
+    let restarted: Vec<_> = leaving.clone().filter_map(|vm| restarted_vm(state, vm, names)).collect();
+    let losing_disk = vms.iter().filter(|vm| state.root_of(vm.id).is_none() && !stays(vm));
     let surplus = impact.copies.iter().filter(|copy| copy.is_surplus());
 
     let workloads =
         vms.iter().map(|vm| Subject::Vm(vm.id)).chain(staying.iter().map(|stay| stay.unit.subject()));
     let services = impact.effects.keys().copied().chain(workloads);
     let projects = services.filter_map(|service| Some((service.id(), project(state, service, names)?)));
+
     v1::DrainPreview {
         projects: projects.collect(),
         live: (leaving.count() - restarted.len()) as u64,
@@ -70,7 +66,7 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
         staying: staying_vms,
         staying_databases,
         staying_apps,
-        disks_lost: vms.iter().filter(loses_its_disk).map(|vm| vm_reference(vm, names)).collect(),
+        disks_lost: losing_disk.map(|vm| vm_reference(vm, names)).collect(),
         only_copies: only_copies(state, node, names).into_iter().map(String::from).collect(),
         loses_quorum: impact.loses_quorum,
         affected: affected(state, impact, names),
@@ -79,6 +75,17 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
         waits_for: Vec::new(),
         unanswered: Vec::new(),
     }
+}
+
+/// Explains why a drain restarts the VM. Returns `None` if the VM can migrate live.
+fn restarted_vm(state: &State, vm: &Vm, names: Names) -> Option<v1::StayingVm> {
+    let placement_error = state.migration_target(vm).err()?;
+    let why = match state.why_not_live(vm) {
+        Some(why) => why,
+        // Filter the placement error through `names`, because it may name VMs that the caller may not see.
+        None => names.words(&placement_error),
+    };
+    Some(v1::StayingVm { vm: vm_reference(vm, names), why: why.into() })
 }
 
 /// What has to happen before switching the node off does no more harm than `predicted` for its `departure`.
@@ -107,30 +114,41 @@ pub(crate) fn waits_for(
         Effect::Pauses(Pause::ReplicaLost | Pause::RouterAddress | Pause::Needs(_)) => false,
     };
 
-    let awaited = now.effects.iter().filter(|(service, effect)| is_awaited(**service, effect));
-    let awaited = awaited.map(|(service, _)| *service).filter(|service| !is_lasting(*service));
-    let services = awaited.map(|service| message::service_depends_on_server(title(state, service, names)));
-    let voters = (now.loses_quorum && !predicted.loses_quorum).then(message::voter_not_replaced);
-    voters.into_iter().chain(services).map(|wait| wait.english()).collect()
+    let mut waits = Vec::new();
+    if now.loses_quorum && !predicted.loses_quorum {
+        waits.push(message::voter_not_replaced().english());
+    }
+    for (&service, effect) in &now.effects {
+        if is_awaited(service, effect) && !is_lasting(service) {
+            waits.push(message::service_depends_on_server(title(state, service, names)).english());
+        }
+    }
+    waits
 }
 
 /// The ids of the services that got a new place since the node's drain began, or that use one that did.
 pub(crate) fn moved_services(state: &State, node: NodeId) -> BTreeSet<String> {
-    let mut events = state.events.iter().rev().filter(|event| event.subject == Subject::Node(node));
-    let start =
-        events.find(|event| matches!(event.kind, EventKind::NodeDrainStarted)).or(state.events.front());
-    let start = start.map_or(Timestamp::default(), |event| event.time);
-
+    let start = drain_started_at(state, node);
     let key = |kind, id| Subject::Resource(ResourceKey { kind, id });
-    let databases = state.storage.databases.iter().filter(|(_, status)| status.since >= start);
-    let volumes =
-        state.storage.volumes.iter().filter(|(_, status)| status.head.is_none_or(|head| head.since >= start));
-    let mut moved: BTreeSet<Subject> = databases.map(|(id, _)| key(Kind::Database, *id)).collect();
-    moved.extend(volumes.map(|(id, _)| key(Kind::Volume, *id)));
 
-    let vms =
-        state.compute.vms.values().filter(|vm| vm.placement.map_or(vm.status.since, |at| at.since) >= start);
-    moved.extend(vms.map(|vm| Subject::Vm(vm.id)));
+    let mut moved = BTreeSet::new();
+    for (id, status) in &state.storage.databases {
+        if status.since >= start {
+            moved.insert(key(Kind::Database, *id));
+        }
+    }
+    for (id, status) in &state.storage.volumes {
+        if status.head.is_none_or(|head| head.since >= start) {
+            moved.insert(key(Kind::Volume, *id));
+        }
+    }
+    for vm in state.compute.vms.values() {
+        let placed_at = vm.placement.map_or(vm.status.since, |placement| placement.since);
+        if placed_at >= start {
+            moved.insert(Subject::Vm(vm.id));
+        }
+    }
+
     for app in state.apps() {
         let Some(live) = app.status.live else { continue };
         let mut data = app.active_templates().flat_map(|template| template.data());
@@ -140,6 +158,13 @@ pub(crate) fn moved_services(state: &State, node: NodeId) -> BTreeSet<String> {
         }
     }
     moved.iter().map(Subject::id).collect()
+}
+
+/// When the node's latest drain started. If that event is gone, the time of the oldest event.
+fn drain_started_at(state: &State, node: NodeId) -> Timestamp {
+    let mut events = state.events.iter().rev().filter(|event| event.subject == Subject::Node(node));
+    let started = events.find(|event| matches!(event.kind, EventKind::NodeDrainStarted));
+    started.or(state.events.front()).map_or(Timestamp::default(), |event| event.time)
 }
 
 /// The services that do not answer. One that answers with some fault, such as an expired certificate, has arrived.
@@ -200,11 +225,12 @@ fn advise_drained(state: &State, name: &str, impact: &Impact, names: Names) -> R
         return advise_waiting(name, impact.moving.max(impact.copies.len()));
     }
 
-    let of_workloads = impact.stops().filter(|(service, _)| held.contains(service));
-    let remedies =
-        copies().flat_map(|copy| &copy.remedies).chain(of_workloads.flat_map(|(_, stop)| &stop.remedies));
-    let remedies: Vec<Remedy> =
-        remedies.copied().collect::<BTreeSet<_>>().into_iter().take(COMMANDS_MAX).collect();
+    let mut remedies: BTreeSet<Remedy> = copies().flat_map(|copy| &copy.remedies).copied().collect();
+    for (_, stop) in impact.stops().filter(|(service, _)| held.contains(service)) {
+        remedies.extend(&stop.remedies);
+    }
+    let remedies: Vec<Remedy> = remedies.into_iter().take(COMMANDS_MAX).collect();
+
     let commands = command_line(state, &remedies, names).unwrap_or_else(|| "scpctl token create".to_owned());
     let held: Vec<_> = held.into_iter().map(|service| title(state, service, names)).collect();
     RemovalAdvice {
@@ -237,18 +263,21 @@ pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<Text
     };
     let images: BTreeSet<Text> = images.map(describe).collect();
 
-    let databases = state.resources_and_trash_of(Kind::Database).filter(|database| {
-        state.storage.databases.get(&database.id).is_some_and(|status| {
-            let current = status.primary.or(status.former).into_iter().chain(status.confirmed());
-            status.members.keys().eq([&node]) || current.eq([node])
-        })
-    });
+    let databases =
+        state.resources_and_trash_of(Kind::Database).filter(|database| is_only_member(state, database, node));
     let data = volumes.chain(databases).map(|resource| {
         let title = resource.key().kind.named(&names.of(&resource.name, resource.id));
         let title = with_project(state, Subject::Resource(resource.key()), &title, names);
         if resource.is_trashed() { terms::remark(&title, &terms::in_trash()) } else { title }
     });
     data.chain(images).collect()
+}
+
+/// Whether the node has the database's only member, or the only one with current data.
+fn is_only_member(state: &State, database: &Resource, node: NodeId) -> bool {
+    let Some(status) = state.storage.databases.get(&database.id) else { return false };
+    let current = status.primary.or(status.former).into_iter().chain(status.confirmed());
+    status.members.keys().eq([&node]) || current.eq([node])
 }
 
 fn vm_reference(vm: &Vm, names: Names) -> v1::Reference {

@@ -113,7 +113,11 @@ pub(crate) fn of_city(state: &State, answers: &BTreeMap<NodeId, KeyStanding>) ->
 
 /// Returns the `status` notice for a city with unencrypted data, which a lost or stolen disk would reveal.
 pub(super) fn note(state: &State) -> Option<Text> {
-    [Kind::Volume, Kind::Database].into_iter().find_map(|kind| state.resources_of(kind).next())?;
+    let has_data =
+        [Kind::Volume, Kind::Database].into_iter().any(|kind| state.resources_of(kind).next().is_some());
+    if !has_data {
+        return None;
+    }
     let Some(dealing) = &state.keys.dealing else {
         return Some(texts::data_not_encrypted_at_rest().colon(&"scpctl encryption enable"));
     };

@@ -37,20 +37,16 @@ pub(crate) fn project_data(
         .misplaced(now)
         .into_iter()
         .filter(|misplaced| shows_data && is_own(misplaced.node, misplaced.holding));
+    let mut misplaced: Vec<_> = misplaced.map(|misplaced| state.describe(&misplaced)).collect();
+    if shows_data && let Some(rules) = residency.all().last() {
+        misplaced.extend(state.transfers_broken_by(project.id, rules));
+    }
 
-    let abroad = if shows_data {
-        residency.all().last().map(|residency| state.transfers_broken_by(project.id, residency))
-    } else {
-        None
-    };
     v1::ProjectData {
         project: project_reference(state, project.id),
         rules: data_rules(&residency.rules),
         next: residency.next.as_ref().map(data_rules),
-        misplaced: misplaced
-            .map(|misplaced| state.describe(&misplaced))
-            .chain(abroad.into_iter().flatten())
-            .collect(),
+        misplaced,
     }
 }
 
@@ -89,43 +85,44 @@ pub(crate) fn holdings(
     mail: &MailHolders,
     shows: impl Fn(Option<ProjectId>) -> bool,
 ) -> Vec<v1::Holding> {
-    let is_there = |held: &Held| held.since <= period.at && shows(held.project);
-    // Omit volume heads, because a head's node is already listed for the VM or for a replica.
-    let is_told_alone = |holding: Holding| !matches!(holding, Holding::Unit(Unit::Head(_)));
-    let present = state
-        .residency
-        .holdings
-        .iter()
-        .filter(|((_, holding), held)| is_told_alone(*holding) && is_there(held));
-    let present = present.filter_map(|((node, holding), held)| {
-        let node = state.nodes.get(node)?;
-        let forbidden = state.forbids(*holding, node, period.now).map(|forbidden| forbidden.to_string());
-        let entry = entry(state, *holding, held, state.location(node), period.at);
-        let zone = Some(node.profile.zone.to_string());
-        let in_trash = state.is_kept_for_trash(*holding);
-        Some(v1::Holding { node: node_reference(state, node.id), zone, forbidden, in_trash, ..entry })
-    });
+    let is_listed = |holding: Holding, held: &Held| {
+        // Omit volume heads, because a head's node is already listed for the VM or for a replica.
+        let is_head = matches!(holding, Holding::Unit(Unit::Head(_)));
+        !is_head && held.since <= period.at && shows(held.project)
+    };
 
-    let is_told = |until: Timestamp| until > period.since.unwrap_or(period.at);
-    let past = state.residency.past_holdings.iter().filter(|holding| {
-        is_told_alone(holding.holding) && is_there(&holding.held) && is_told(holding.until)
-    });
-    let past = past.map(|holding| {
-        let node = v1::Reference { id: holding.node.to_string(), name: holding.node_name.to_string() };
-        let entry = entry(state, holding.holding, &holding.held, holding.location, period.at);
-        v1::Holding { node, until: Some(holding.until.into()), ..entry }
-    });
+    let mut all = Vec::new();
+    for (&(node, holding), held) in &state.residency.holdings {
+        if is_listed(holding, held)
+            && let Some(node) = state.nodes.get(&node)
+        {
+            all.push(v1::Holding {
+                node: node_reference(state, node.id),
+                zone: Some(node.profile.zone.to_string()),
+                forbidden: state.forbids(holding, node, period.now).map(|forbidden| forbidden.to_string()),
+                in_trash: state.is_kept_for_trash(holding),
+                ..entry(state, holding, held, state.location(node), period.at)
+            });
+        }
+    }
 
-    let mut all: Vec<v1::Holding> =
-        present.chain(past).chain(super::outside::entries(state, period, &shows)).collect();
+    for past in &state.residency.past_holdings {
+        if is_listed(past.holding, &past.held) && past.until > period.since.unwrap_or(period.at) {
+            all.push(v1::Holding {
+                node: v1::Reference { id: past.node.to_string(), name: past.node_name.to_string() },
+                until: Some(past.until.into()),
+                ..entry(state, past.holding, &past.held, past.location, period.at)
+            });
+        }
+    }
+
+    all.extend(super::outside::entries(state, period, &shows));
     all.extend(leftovers(state, &all));
     all.extend(app_logs(state, period, mail, &shows));
-    all.sort_by(|a, b| {
-        let order = |holding: &v1::Holding| {
-            let project = holding.project.as_ref().map(|project| project.name.clone());
-            (project, holding.kind.clone(), holding.name.clone(), holding.since, holding.node.name.clone())
-        };
-        order(a).cmp(&order(b))
+
+    all.sort_by_key(|holding| {
+        let project = holding.project.as_ref().map(|project| project.name.clone());
+        (project, holding.kind.clone(), holding.name.clone(), holding.since, holding.node.name.clone())
     });
     all
 }
@@ -164,15 +161,19 @@ fn app_logs(
             }
 
             let since = app.created_at.max(node.joined_at);
+            if since > period.at {
+                continue;
+            }
+
             let held = Held { since, project: app.project, name: app.name.clone() };
-            entries.extend((since <= period.at).then(|| v1::Holding {
+            entries.push(v1::Holding {
                 kind: if forbidden.is_some() { MAIL_QUEUE } else { APP_LOGS }.into(),
                 forbidden: forbidden.map(|rule| rule.to_string()),
                 node: node_reference(state, node.id),
                 zone: Some(node.profile.zone.to_string()),
                 in_trash: app.is_trashed(),
                 ..entry(state, Holding::Log, &held, state.location(node), period.at)
-            }));
+            });
         }
 
         // Every server that may hold the application's logs may also hold its queued mail or a replica of
@@ -234,16 +235,15 @@ fn entry(state: &State, holding: Holding, held: &Held, location: Location, at: T
 
 /// The warnings for `status`, each as a code and a message.
 pub(super) fn matters(state: &State, now: Timestamp) -> Vec<(&'static str, String)> {
+    let mut matters = Vec::new();
     let misplaced = state.misplaced(now).len();
-    let misplaced = if misplaced > 0 {
-        let what = count(misplaced, "holding");
-        Some(("data_misplaced", String::from(texts::where_policy_forbids_data_moved(&what))))
-    } else {
-        None
-    };
+    if misplaced > 0 {
+        let message = texts::where_policy_forbids_data_moved(&count(misplaced, "holding"));
+        matters.push(("data_misplaced", String::from(message)));
+    }
 
-    let ending = warnings(state, now).into_iter().map(|message| ("data_law_ends", message));
-    misplaced.into_iter().chain(ending).collect()
+    matters.extend(warnings(state, now).into_iter().map(|message| ("data_law_ends", message)));
+    matters
 }
 
 /// Returns one warning for each GDPR adequacy decision that expires soon and so requires data to move.

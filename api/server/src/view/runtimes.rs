@@ -46,63 +46,70 @@ struct Service<'a> {
 /// Whether the live release uses an outdated root file system and has no instance, as happens while a
 /// persistent application restarts for an update.
 fn is_between_roots(state: &State, app: AppRecord<'_>) -> bool {
-    let live = app.status.live.filter(|live| app.status.web_of(*live).next().is_none());
-    live.and_then(|live| app.status.releases.get(&live)).is_some_and(|live| {
-        state.archive_for(&live.template.program).is_some_and(|newest| live.root != Some(newest))
-    })
+    let Some(live) = app.status.live else { return false };
+    if app.status.web_of(live).next().is_some() {
+        return false;
+    }
+
+    let Some(release) = app.status.releases.get(&live) else { return false };
+    state.archive_for(&release.template.program).is_some_and(|newest| release.root != Some(newest))
 }
 
 fn services(state: &State, now: Timestamp) -> Vec<Service<'_>> {
-    let requested = state.settings.update_requested_at.unwrap_or_default();
-    let apps = state.apps().filter(|app| app.spec.power == Power::Running).filter_map(|app| {
-        let last = app.status.releases.values().next_back()?;
-        let has_last_failed = matches!(last.phase, ReleasePhase::Failed(_)) && last.created_at >= requested;
-        let is_outdated = state.is_app_outdated(app)
-            || (app.status.next.is_some() || has_last_failed) && is_between_roots(state, app);
-        let has_failed = is_outdated && has_last_failed;
-
-        Some(Service {
-            resource: app.resource,
-            root: app.spec.template.program.root_spec()?,
-            is_outdated,
-            has_failed,
-            obstacle: None,
-        })
-    });
-
-    let databases = state.each::<Database>().filter_map(|(resource, database)| {
-        let status = state.storage.databases.get(&resource.id)?;
-        let is_outdated = state.is_database_outdated(database, status);
-        let obstacle = state.update_obstacle(database, status, now);
-        let has_failed = matches!(obstacle, Some(UpdateObstacle::Failing | UpdateObstacle::Refused));
-        Some(Service { resource, root: database.recipe().into(), is_outdated, has_failed, obstacle })
-    });
+    let running = state.apps().filter(|app| app.spec.power == Power::Running);
+    let apps = running.filter_map(|app| app_service(state, app));
+    let databases = state
+        .each::<Database>()
+        .filter_map(|(resource, database)| database_service(state, resource, database, now));
     apps.chain(databases).collect()
+}
+
+fn app_service<'a>(state: &'a State, app: AppRecord<'a>) -> Option<Service<'a>> {
+    let requested_at = state.settings.update_requested_at.unwrap_or_default();
+    let last = app.status.releases.values().next_back()?;
+    let has_last_failed = matches!(last.phase, ReleasePhase::Failed(_)) && last.created_at >= requested_at;
+    let has_attempt = app.status.next.is_some() || has_last_failed;
+    let is_outdated = state.is_app_outdated(app) || (has_attempt && is_between_roots(state, app));
+
+    Some(Service {
+        resource: app.resource,
+        root: app.spec.template.program.root_spec()?,
+        is_outdated,
+        has_failed: is_outdated && has_last_failed,
+        obstacle: None,
+    })
+}
+
+fn database_service<'a>(
+    state: &State,
+    resource: &'a Resource,
+    database: &Database,
+    now: Timestamp,
+) -> Option<Service<'a>> {
+    let status = state.storage.databases.get(&resource.id)?;
+    let is_outdated = state.is_database_outdated(database, status);
+    let obstacle = state.update_obstacle(database, status, now);
+    let has_failed = matches!(obstacle, Some(UpdateObstacle::Failing | UpdateObstacle::Refused));
+    Some(Service { resource, root: database.recipe().into(), is_outdated, has_failed, obstacle })
+}
+
+/// Whether the root file system was added manually.
+fn is_added(state: &State, root: &RootSpec) -> bool {
+    root.packages.is_empty() && state.app_settings().roots.contains_key(&root.name)
 }
 
 pub(super) fn is_end_of_life(state: &State, root: &RootSpec) -> bool {
     let added = if root.packages.is_empty() { state.app_settings().roots.get(&root.name) } else { None };
-    added.map_or_else(
-        || root.recipe().is_some_and(|recipe| recipe.is_end_of_life(state.time)),
-        |root| root.is_end_of_life,
-    )
+    match added {
+        Some(added) => added.is_end_of_life,
+        None => root.recipe().is_some_and(|recipe| recipe.is_end_of_life(state.time)),
+    }
 }
 
 /// Lists the runtimes: first each language as installed on the servers, then each named root file system.
 pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
-    let own = Runtime::ALL.into_iter().filter(|runtime| *runtime != Runtime::Ruby).map(|runtime| {
-        let nodes = state.nodes.values().filter_map(|node| {
-            Some((node.profile.name.to_string(), node.app_support.runtimes.get(&runtime)?))
-        });
-        let (nodes, versions): (Vec<String>, Vec<&String>) = nodes.unzip();
-
-        v1::AppRuntime {
-            name: runtime.to_string(),
-            version: versions.into_iter().min().cloned(),
-            nodes,
-            ..Default::default()
-        }
-    });
+    let languages = Runtime::ALL.into_iter().filter(|runtime| *runtime != Runtime::Ruby);
+    let installed = languages.map(|runtime| describe_installed(state, runtime));
 
     let offered = RECIPES.iter().map(RootSpec::from);
     let added = state
@@ -115,27 +122,50 @@ pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
     let to_build = state.roots_to_build(state.time);
     let due = state.roots_due(state.time);
     let roots: BTreeSet<RootSpec> = offered.chain(added).chain(to_build.iter().cloned()).collect();
-    let named = roots.iter().map(|root| {
+    let described = roots.iter().map(|root| {
         let users = || services.iter().filter(|service| service.root == *root);
         let built = if to_build.contains(root) { state.apps.roots.get(root) } else { None };
         let lacks_builder = state.builder_of(root).is_none() && due.contains(root);
+        let failure = match built.and_then(|built| built.failure.as_ref()) {
+            Some(failure) => Some(failure.why.clone()),
+            None if lacks_builder => Some(texts::no_server_up_has_mmdebstrap().into()),
+            None => None,
+        };
+
         v1::AppRuntime {
             building: due.contains(root) && !lacks_builder,
-            failure: built
-                .and_then(|root| Some(root.failure.as_ref()?.why.clone()))
-                .or_else(|| lacks_builder.then(|| texts::no_server_up_has_mmdebstrap().into())),
+            failure,
             outdated: users().filter(|user| user.is_outdated || user.obstacle.is_some()).count() as u64,
             failed_updates: users().filter(|user| user.has_failed).count() as u64,
             ..describe(state, root)
         }
     });
 
-    own.chain(named).collect()
+    installed.chain(described).collect()
+}
+
+/// Describes a language as it is installed on the servers, with the least of their versions.
+fn describe_installed(state: &State, runtime: Runtime) -> v1::AppRuntime {
+    let mut nodes = Vec::new();
+    let mut versions = Vec::new();
+    for node in state.nodes.values() {
+        if let Some(version) = node.app_support.runtimes.get(&runtime) {
+            nodes.push(node.profile.name.to_string());
+            versions.push(version);
+        }
+    }
+
+    v1::AppRuntime {
+        name: runtime.to_string(),
+        version: versions.into_iter().min().cloned(),
+        nodes,
+        ..Default::default()
+    }
 }
 
 fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
     let is_plain = root.packages.is_empty();
-    let added = is_plain && state.app_settings().roots.contains_key(&root.name);
+    let added = is_added(state, root);
     let archive = state.root_archive(root);
     let recipe = root.recipe();
     let can_run = |node: &&Node| {
@@ -160,12 +190,21 @@ fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
     }
 }
 
-/// Lists the services' names, each with the name of its root file system.
-fn listed<'a>(services: impl Iterator<Item = &'a Service<'a>>, names: Names) -> Option<Text> {
-    let all = services.map(|service| {
-        format!("{} ({})", names.of(&service.resource.name, service.resource.id), service.root)
-    });
-    Some(named(&all.collect::<Vec<_>>())).filter(|list| !list.is_empty())
+/// Lists the names of the services concerned, each with the name of its root file system. `None` if there are none.
+fn list_where(
+    services: &[Service<'_>],
+    names: Names,
+    is_concerned: impl Fn(&Service<'_>) -> bool,
+) -> Option<Text> {
+    let concerned = services.iter().filter(|service| is_concerned(service));
+    let titles: Vec<String> = concerned
+        .map(|service| {
+            format!("{} ({})", names.of(&service.resource.name, service.resource.id), service.root)
+        })
+        .collect();
+
+    let list = named(&titles);
+    if list.is_empty() { None } else { Some(list) }
 }
 
 fn revision_age_ms(state: &State, root: &RootSpec) -> u64 {
@@ -173,46 +212,38 @@ fn revision_age_ms(state: &State, root: &RootSpec) -> u64 {
     image.map_or(0, |image| state.time.since_ms(image.created_at))
 }
 
+/// Whether the service's update has failed or is late. A service with an obstacle does not count.
+fn is_overdue(state: &State, service: &Service<'_>) -> bool {
+    if service.obstacle.is_some() {
+        return false;
+    }
+    service.has_failed || (service.is_outdated && revision_age_ms(state, &service.root) >= OVERDUE_MS)
+}
+
+fn is_stale(state: &State, root: &RootSpec) -> bool {
+    is_added(state, root) && !is_end_of_life(state, root) && revision_age_ms(state, root) >= ADDED_AGE_MAX_MS
+}
+
 pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnings) {
     let services = services(state, now);
     warn_of_databases(&services, names, out);
 
-    if let Some(list) = listed(services.iter().filter(|service| is_end_of_life(state, &service.root)), names)
-    {
+    if let Some(list) = list_where(&services, names, |service| is_end_of_life(state, &service.root)) {
         let message = texts::applications_run_on_runtime_gets(&list);
-        out.add(
-            "runtime_end_of_life",
-            message,
-            texts::port_them_to_current_runtime().colon(&"scpctl app runtime list"),
-        );
+        let remedy = texts::port_them_to_current_runtime().colon(&"scpctl app runtime list");
+        out.add("runtime_end_of_life", message, remedy);
     }
 
-    let is_overdue = |service: &&Service<'_>| {
-        service.has_failed || service.is_outdated && revision_age_ms(state, &service.root) >= OVERDUE_MS
-    };
-    if let Some(list) =
-        listed(services.iter().filter(|service| service.obstacle.is_none()).filter(is_overdue), names)
-    {
+    if let Some(list) = list_where(&services, names, |service| is_overdue(state, service)) {
         let see_why = texts::if_restart_has_failed_see().colon(&"scpctl app show NAME");
         let remedy = see_why.then(&texts::then_restart_them().colon(&"scpctl app runtime update"));
         out.add("runtime_outdated", texts::services_lack_security_updates_city(&list), remedy);
     }
 
-    let is_stale = |service: &&Service<'_>| {
-        let is_added =
-            service.root.packages.is_empty() && state.app_settings().roots.contains_key(&service.root.name);
-        is_added
-            && !is_end_of_life(state, &service.root)
-            && revision_age_ms(state, &service.root) >= ADDED_AGE_MAX_MS
-    };
-
-    if let Some(list) = listed(services.iter().filter(is_stale), names) {
+    if let Some(list) = list_where(&services, names, |service| is_stale(state, &service.root)) {
         let message = texts::services_run_on_runtime_added(&list);
-        out.add(
-            "runtime_stale",
-            message,
-            texts::add_current_one_under_same().colon(&"scpctl app runtime add --help"),
-        );
+        let remedy = texts::add_current_one_under_same().colon(&"scpctl app runtime add --help");
+        out.add("runtime_stale", message, remedy);
     }
 
     for root in state.roots_to_build(state.time).iter().take(WARNINGS_EACH) {
@@ -222,7 +253,7 @@ pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnin
 
 fn warn_of_databases(services: &[Service<'_>], names: Names, out: &mut Warnings) {
     if let Some(list) =
-        listed(services.iter().filter(|service| service.obstacle == Some(UpdateObstacle::Refused)), names)
+        list_where(services, names, |service| service.obstacle == Some(UpdateObstacle::Refused))
     {
         let message = texts::databases_not_updated_because_city(&list);
         let remedy = texts::replace_runtime_with_debian_package()
@@ -232,7 +263,7 @@ fn warn_of_databases(services: &[Service<'_>], names: Names, out: &mut Warnings)
     }
 
     if let Some(list) =
-        listed(services.iter().filter(|service| service.obstacle == Some(UpdateObstacle::Failing)), names)
+        list_where(services, names, |service| service.obstacle == Some(UpdateObstacle::Failing))
     {
         let remedy = terms::see_why()
             .colon(&"scpctl db show NAME")
@@ -243,11 +274,12 @@ fn warn_of_databases(services: &[Service<'_>], names: Names, out: &mut Warnings)
 
 fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warnings) {
     let known = state.apps.roots.get(root);
-    let why = known.and_then(|root| Some(names.words(&root.failure.as_ref()?.why)));
-    let Some(why) = why.or_else(|| state.builder_of(root).is_none().then(texts::no_server_up_has_mmdebstrap))
-    else {
-        return;
+    let why = match known.and_then(|known| known.failure.as_ref()) {
+        Some(failure) => names.words(&failure.why),
+        None if state.builder_of(root).is_none() => texts::no_server_up_has_mmdebstrap(),
+        None => return,
     };
+
     let archived = if state.root_archive(root).is_some() { known } else { None };
     let message = match archived {
         None => message::runtime_missing(root, why),
@@ -268,37 +300,49 @@ fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warning
 
 pub(super) fn notes(state: &State, seen: &Seen) -> Vec<Text> {
     let services = services(state, seen.at);
-    let settings = state.settings;
-    let shown = |is_concerned: &dyn Fn(&Service<'_>) -> bool| {
-        let concerned = services.iter().filter(|service| is_concerned(service));
-        let titles: Vec<String> = concerned
-            .filter_map(|service| Some(format!("{} ({})", seen.name_of(service.resource)?, service.root)))
-            .collect();
-        if titles.is_empty() { None } else { Some(named(&titles)) }
-    };
+    let mut notes = Vec::new();
 
-    let when = match settings.update_window_h {
-        0 => texts::update_window_off(),
-        _ => texts::they_restart_from_00_utc(&format!("{:02}", settings.update_hour)),
-    };
-    let outdated = shown(&|service| service.is_outdated && !service.has_failed)
-        .map(|list| texts::services_wait_for_restart_with(&list, &when).colon(&"scpctl app runtime update"));
-    let month = v1::Time::from(state.time).to_string();
-    let is_unmaintained = |service: &Service<'_>| {
-        let has_ended = service
-            .root
-            .recipe()
-            .is_some_and(|recipe| month.get(..recipe.upstream_end.len()) > Some(recipe.upstream_end));
-        has_ended && !is_end_of_life(state, &service.root)
-    };
-    let unmaintained = shown(&is_unmaintained)
-        .map(|list| texts::only_debian_still_maintains_versions(&list).colon(&"scpctl app runtime list"));
-    let vms = state
-        .compute
-        .vms
-        .values()
-        .filter(|vm| vm.control.stores.variables.lacks_2023_cas && seen.nodes_shown());
-    let vms: Vec<String> = vms.map(|vm| seen.names.of(&vm.spec.name, vm.id)).collect();
-    let secure_boot = if vms.is_empty() { None } else { Some(named(&vms).colon(&super::hardware::OLD_CAS)) };
-    [outdated, unmaintained, secure_boot].into_iter().flatten().collect()
+    let outdated = services.iter().filter(|service| service.is_outdated && !service.has_failed);
+    if let Some(list) = list_visible(outdated, seen) {
+        let when = match state.settings.update_window_h {
+            0 => texts::update_window_off(),
+            _ => texts::they_restart_from_00_utc(&format!("{:02}", state.settings.update_hour)),
+        };
+        notes.push(texts::services_wait_for_restart_with(&list, &when).colon(&"scpctl app runtime update"));
+    }
+
+    let now = v1::Time::from(state.time).to_string();
+    let unmaintained = services
+        .iter()
+        .filter(|service| has_upstream_ended(&service.root, &now) && !is_end_of_life(state, &service.root));
+    if let Some(list) = list_visible(unmaintained, seen) {
+        notes.push(texts::only_debian_still_maintains_versions(&list).colon(&"scpctl app runtime list"));
+    }
+
+    let mut with_old_cas = Vec::new();
+    for vm in state.compute.vms.values() {
+        if vm.control.stores.variables.lacks_2023_cas && seen.nodes_shown() {
+            with_old_cas.push(seen.names.of(&vm.spec.name, vm.id));
+        }
+    }
+    if !with_old_cas.is_empty() {
+        notes.push(named(&with_old_cas).colon(&super::hardware::OLD_CAS));
+    }
+
+    notes
+}
+
+/// Like [`list_where`], but omits the services that the caller may not see.
+fn list_visible<'a>(services: impl Iterator<Item = &'a Service<'a>>, seen: &Seen) -> Option<Text> {
+    let titles: Vec<String> = services
+        .filter_map(|service| Some(format!("{} ({})", seen.name_of(service.resource)?, service.root)))
+        .collect();
+    if titles.is_empty() { None } else { Some(named(&titles)) }
+}
+
+/// Whether the software's makers have stopped maintaining it. `now` is an ISO 8601 time, which sorts as text.
+fn has_upstream_ended(root: &RootSpec, now: &str) -> bool {
+    let Some(recipe) = root.recipe() else { return false };
+    let month = now.get(..recipe.upstream_end.len());
+    month > Some(recipe.upstream_end)
 }

@@ -19,12 +19,12 @@ use crate::{texts, v1};
 const WAITS_MAX: usize = 20;
 
 /// The system disk of a node, then those that were added to it.
-pub(crate) fn disks(state: &State, node: &Node, said: Option<&LiveNode>, names: Names) -> Vec<v1::Disk> {
-    let added = state.disks_on(node.id).map(|(id, disk)| added(state, node.id, id, disk, said, names));
-    std::iter::once(system(state, node, said)).chain(added).collect()
+pub(crate) fn disks(state: &State, node: &Node, live: Option<&LiveNode>, names: Names) -> Vec<v1::Disk> {
+    let added = state.disks_on(node.id).map(|(id, disk)| added(state, node.id, id, disk, live, names));
+    std::iter::once(system(state, node, live)).chain(added).collect()
 }
 
-fn system(state: &State, node: &Node, said: Option<&LiveNode>) -> v1::Disk {
+fn system(state: &State, node: &Node, live: Option<&LiveNode>) -> v1::Disk {
     let on_added: u64 = state.disks_on(node.id).map(|(disk, _)| state.promised_on(node.id, disk)).sum();
     let allocated = state.allocated_on(node.id).disk_mib;
     let copies = state.units_on(node.id).filter(|unit| match unit {
@@ -41,11 +41,11 @@ fn system(state: &State, node: &Node, said: Option<&LiveNode>) -> v1::Disk {
         name: "system disk".into(),
         phase: v1::DiskPhase::InUse,
         fault: None,
-        warning: disk_warning(if node.is_up() { said } else { None }, None).map(String::from),
+        warning: disk_warning(if node.is_up() { live } else { None }, None).map(String::from),
         size_mib: node.profile.capacity.disk_mib,
         offered_mib: state.offered_by_system(node).disk_mib,
         allocated_mib: allocated.saturating_sub(on_added),
-        unused_mib: said.and_then(|said| said.disk_mib_free),
+        unused_mib: live.and_then(|live| live.disk_mib_free),
         copies: copies.count() as u64,
         waits_for: Vec::new(),
         database_members: state.members_on(node.id, None).count() as u64,
@@ -58,7 +58,7 @@ pub(crate) fn added(
     node: NodeId,
     id: DiskId,
     disk: &Disk,
-    said: Option<&LiveNode>,
+    live: Option<&LiveNode>,
     names: Names,
 ) -> v1::Disk {
     let phase = match (disk.faulty_since, disk.is_leaving) {
@@ -70,7 +70,9 @@ pub(crate) fn added(
     let volumes =
         state.copies_on(node, id).map(|(volume, status)| waits_for(state, node, volume, status, names));
     let members = state.members_on(node, Some(id)).map(|database| member_waits_for(state, database, names));
-    let waits = volumes.chain(members).take(if phase == v1::DiskPhase::InUse { 0 } else { WAITS_MAX });
+    let waits_max = if phase == v1::DiskPhase::InUse { 0 } else { WAITS_MAX };
+    let waits = volumes.chain(members).take(waits_max);
+    let is_up = state.nodes.get(&node).is_some_and(Node::is_up);
 
     v1::Disk {
         id: Some(id.to_string()),
@@ -78,15 +80,11 @@ pub(crate) fn added(
         name: disk.seen.name.clone(),
         phase,
         fault: disk.seen.fault.clone(),
-        warning: disk_warning(
-            if state.nodes.get(&node).is_some_and(Node::is_up) { said } else { None },
-            Some(id),
-        )
-        .map(String::from),
+        warning: disk_warning(if is_up { live } else { None }, Some(id)).map(String::from),
         size_mib: disk.seen.size_mib,
         offered_mib: state.offered_on(disk),
         allocated_mib: state.promised_on(node, id),
-        unused_mib: said.and_then(|said| said.disks_mib_free.get(&LiveNode::short(id)).copied()),
+        unused_mib: live.and_then(|live| live.disks_mib_free.get(&LiveNode::short(id)).copied()),
         copies: state.copies_on(node, id).count() as u64,
         waits_for: waits.map(String::from).collect(),
         database_members: state.members_on(node, Some(id)).count() as u64,

@@ -45,9 +45,9 @@ pub(crate) fn exposure(state: &State, current: &[NodeId]) -> v1::Exposure {
     let is_replaced = state.city.as_ref().is_some_and(|city| !city.former_authorities.is_empty());
     let behind = state.nodes.keys().filter(|node| is_replaced && !current.contains(node));
     let steps = [
-        trust(state),
-        logins(state),
-        state.city.iter().flat_map(|city| data(state, city)).collect(),
+        trust_steps(state),
+        login_steps(state),
+        state.city.iter().flat_map(|city| data_steps(state, city)).collect(),
         data_with_old_keys(state),
         secrets_with_old_keys(state),
     ];
@@ -68,13 +68,13 @@ fn listed(names: impl Iterator<Item = String>) -> Option<String> {
     if names.is_empty() { None } else { Some(named(&names).into()) }
 }
 
-fn name(state: &State, resource: &Resource) -> String {
+fn qualified_name(state: &State, resource: &Resource) -> String {
     let project = resource.project.and_then(|project: ProjectId| state.name_of(Subject::Project(project)));
     project.map_or_else(|| resource.name.to_string(), |project| format!("{project}/{}", resource.name))
 }
 
 /// Returns the remediation steps for clients and partner cities that still trust the former CA.
-fn trust(state: &State) -> Vec<v1::ExposureStep> {
+fn trust_steps(state: &State) -> Vec<v1::ExposureStep> {
     let mut steps = vec![
         step(
             "clients",
@@ -97,18 +97,18 @@ fn trust(state: &State) -> Vec<v1::ExposureStep> {
     }
 
     let partners = listed(state.each::<Treaty>().map(|(resource, _)| resource.name.to_string()));
-    steps.extend(partners.map(|partners| {
-        step(
+    if let Some(partners) = partners {
+        steps.push(step(
             "partners",
             format!("partner cities trust the CA in their treaty: {partners}"),
             "Telephone them, and sign a new treaty, which replaces the old one: scpctl federate invite CITY --controller TEXT --until DAY",
-        )
-    }));
+        ));
+    }
     steps
 }
 
 /// Returns the remediation steps for the secrets that the state stores unencrypted.
-fn logins(state: &State) -> Vec<v1::ExposureStep> {
+fn login_steps(state: &State) -> Vec<v1::ExposureStep> {
     let mut steps = vec![step(
         "password_hashes",
         "the hashes of the passwords of users, database users and guests; weak passwords can be guessed",
@@ -118,32 +118,29 @@ fn logins(state: &State) -> Vec<v1::ExposureStep> {
     let settings = state.app_settings();
     let mirrors = [&settings.registries.pypi, &settings.registries.npm, &settings.registries.composer];
     let urls = settings.mail.iter().map(|relay| &relay.url).chain(mirrors.into_iter().flatten());
-    let with_login = listed(
-        urls.map(|url| LoginUrl::read(url))
-            .filter(|url| url.user().is_some())
-            .map(|url| url.without_secrets()),
-    );
-
-    steps.extend(with_login.map(|urls| {
-        step(
+    let urls = urls.map(|url| LoginUrl::read(url));
+    let with_login = listed(urls.filter(|url| url.user().is_some()).map(|url| url.without_secrets()));
+    if let Some(urls) = with_login {
+        steps.push(step(
             "relay_and_mirrors",
             format!("the logins of {urls}"),
             "Change them there, then: scpctl app settings set --help",
-        )
-    }));
+        ));
+    }
 
-    let alerts = listed(state.resources_of(Kind::Alert).map(|resource| name(state, resource)));
-    steps.extend(alerts.map(|alerts| {
-        step(
+    let alerts = listed(state.resources_of(Kind::Alert).map(|resource| qualified_name(state, resource)));
+    if let Some(alerts) = alerts {
+        steps.push(step(
             "alerts",
             format!("the addresses and relays of the alerts {alerts}"),
             "Replace webhooks and passwords: scpctl alert --help",
-        )
-    }));
+        ));
+    }
     steps
 }
 
-fn data(state: &State, city: &City) -> Vec<v1::ExposureStep> {
+/// Returns the remediation steps for secrets and data that the disk itself discloses.
+fn data_steps(state: &State, city: &City) -> Vec<v1::ExposureStep> {
     let mut steps = Vec::new();
     let secrets =
         "variables and database passwords of applications, user data, TOTP secrets and keys of certificates";
@@ -165,12 +162,13 @@ fn data(state: &State, city: &City) -> Vec<v1::ExposureStep> {
         .each::<BackupSchedule>()
         .filter(|(_, schedule)| schedule.wrapped_key.is_none())
         .map(|(resource, _)| resource);
-    let plain = listed(volumes.chain(databases).chain(schedules).map(|resource| name(state, resource)));
+    let plain =
+        listed(volumes.chain(databases).chain(schedules).map(|resource| qualified_name(state, resource)));
 
     let report = "Assess what the server held, and whether to report a breach: scpctl where";
-    steps.extend(
-        plain.map(|names| step("unencrypted", format!("unencrypted data and backups: {names}"), report)),
-    );
+    if let Some(names) = plain {
+        steps.push(step("unencrypted", format!("unencrypted data and backups: {names}"), report));
+    }
     steps.push(step(
         "files",
         match state.level >= scp_model::Level::FIFTH && state.keys.is_enabled() {
@@ -200,15 +198,15 @@ pub(super) fn old_keys_note(state: &State) -> Option<Text> {
 }
 
 /// Builds a remediation step that lists all affected objects in `names`; `None` if there are none.
-fn old_key(code: &str, what: &str, names: &[String], remedy: &str) -> Option<v1::ExposureStep> {
+fn old_key_step(code: &str, what: &str, names: &[String], remedy: &str) -> Option<v1::ExposureStep> {
     let what = format!("{what} with an old key: {}", names.join(", "));
     if names.is_empty() { None } else { Some(step(&format!("old_key_{code}"), what, remedy)) }
 }
 
-fn pinned(state: &State, kind: Kind) -> Vec<String> {
+fn names_with_pinned_key(state: &State, kind: Kind) -> Vec<String> {
     let all = state.resources_and_trash_of(kind);
     all.filter(|resource| state.keys.pinned.contains_key(&resource.id))
-        .map(|resource| name(state, resource))
+        .map(|resource| qualified_name(state, resource))
         .collect()
 }
 
@@ -220,36 +218,36 @@ fn data_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
     let targets: Vec<String> = targets.map(ToString::to_string).collect();
     let schedules =
         state.each::<BackupSchedule>().filter(|(_, schedule)| keys.is_old_folder(schedule.repository));
-    let schedules: Vec<String> = schedules.map(|(resource, _)| name(state, resource)).collect();
+    let schedules: Vec<String> = schedules.map(|(resource, _)| qualified_name(state, resource)).collect();
 
     let converted = state.each::<Database>().filter(|(resource, database)| {
         matches!(database.encryption, Encryption::Converted | Encryption::Wrapped(_))
             && !keys.pinned.contains_key(&resource.id)
     });
 
-    let mut databases = pinned(state, Kind::Database);
-    databases.extend(converted.map(|(resource, _)| name(state, resource)));
+    let mut databases = names_with_pinned_key(state, Kind::Database);
+    databases.extend(converted.map(|(resource, _)| qualified_name(state, resource)));
 
     let steps = [
-        old_key(
+        old_key_step(
             "targets",
             "earlier backups in targets",
             &targets,
             "They expire as new backups replace them. To shorten that: scpctl backup target set NAME --keep 7d",
         ),
-        old_key(
+        old_key_step(
             "schedules",
             "backup schedules",
             &schedules,
             "Replace them, with a new folder and passphrase: scpctl backup schedule --help",
         ),
-        old_key(
+        old_key_step(
             "volumes",
             "volumes and shares",
-            &pinned(state, Kind::Volume),
+            &names_with_pinned_key(state, Kind::Volume),
             "Stop their users, back them up, and restore them under new names: scpctl restore --help",
         ),
-        old_key(
+        old_key_step(
             "databases",
             "databases",
             &databases,
@@ -274,19 +272,24 @@ fn secrets_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
     let tpms: Vec<String> = tpms.map(|vm| vm.spec.name.to_string()).collect();
     let secrets = "variables, passwords, logins of targets, user data, TOTP secrets and keys of certificates";
     let steps = [
-        old_key(
+        old_key_step(
             "tpms",
             "TPMs",
             &tpms,
             "Restore each VM under a new name, suspend BitLocker, and replace its TPM",
         ),
-        old_key(
+        old_key_step(
             "exports",
             "iSCSI exports",
-            &pinned(state, Kind::IscsiExport),
+            &names_with_pinned_key(state, Kind::IscsiExport),
             "Export the volumes' copies instead",
         ),
-        old_key("mail", "mail queues", &pinned(state, Kind::App), "Push each application under a new name"),
+        old_key_step(
+            "mail",
+            "mail queues",
+            &names_with_pinned_key(state, Kind::App),
+            "Push each application under a new name",
+        ),
         Some(step(
             "old_key_secrets",
             format!("{secrets} from before {}", v1::Time(*at)),

@@ -58,18 +58,18 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
             .remedy(texts::create_one().colon(&"scpctl encryption enable")));
     }
 
-    let id = body
-        .test_id
-        .as_deref()
-        .map(str::parse::<RequestId>)
-        .transpose()
-        .map_err(|error| invalid("test_id", error))?;
-    let id = id.unwrap_or(RequestId(call.made_id()));
+    let id = match body.test_id.as_deref() {
+        Some(text) => text.parse::<RequestId>().map_err(|error| invalid("test_id", error))?,
+        None => RequestId(call.made_id()),
+    };
 
     let before = call.state.backups.targets.get(&name).cloned();
     let mut setup = draft(&call, &body, before.as_ref()).await?;
     let known_url = before.as_ref().map(|target| target.access.location.url());
-    if let Some(url) = known_url.filter(|url| intent == Intent::Add && *url != setup.access.location.url()) {
+    if intent == Intent::Add
+        && let Some(url) = known_url
+        && url != setup.access.location.url()
+    {
         return Err(Problem::new(Code::NameTaken, texts::backup_target_exists_at(&name, &url)).remedy(
             texts::choose_another_name_if_has().colon(&format!("scpctl backup target set {name} --url URL")),
         ));
@@ -256,10 +256,11 @@ async fn test(
 
     test.step = TargetTestStep::Prepare;
     test.location = found.location;
-    let prepared = poll(call, node, test.clone()).await.transpose();
-    Ok(prepared
-        .map_err(|why| unusable(call, &test.location, vec![(node, why)]))?
-        .map(|outcome| (node, outcome)))
+    match poll(call, node, test.clone()).await {
+        None => Ok(None),
+        Some(Ok(prepared)) => Ok(Some((node, prepared))),
+        Some(Err(why)) => Err(unusable(call, &test.location, vec![(node, why)])),
+    }
 }
 
 async fn poll(call: &Call, node: NodeId, test: TargetTest) -> Option<Result<TargetFindings, Text>> {

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use scp_api_core::{call::Call, invalid::Invalid};
 use scp_model::{
-    ImageId, Kind, Name,
+    ImageId, Kind, Name, Text,
     app::{
         App, Binding, CronJob, MEMORY_MIB, Mount, Program, Runtime, Scale, Template,
         persistence::{Conflicts, FileAccess, Persistence},
@@ -74,9 +74,12 @@ impl Served for App {
         // If the request gives only the minimum or only the maximum, adjust the other so that `min <= max`.
         let min = body.min_instances.unwrap_or(scale.min.min(body.max_instances.unwrap_or(u8::MAX)));
         app.scale = Scale { min, max: body.max_instances.unwrap_or(scale.max.max(min)) };
-        app.power = body
-            .running
-            .map_or(self.power, |is_running| if is_running { Power::Running } else { Power::Stopped });
+        app.power = match body.running {
+            Some(true) => Power::Running,
+            Some(false) => Power::Stopped,
+            None => self.power,
+        };
+
         change_site(&mut app.site, &body.add_routes, &body.remove_routes, body.allow_http, invalid);
         invalid.take("staff_only", inherited_rule::apply(look, &self.template, &mut app, body));
         change_access(look.state, &mut app.site, body.staff_only.as_ref(), invalid);
@@ -146,10 +149,12 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     let old_package = template.package;
     let honoured_image = template.program.honours_image;
 
-    if let Some(package) =
-        body.package.as_deref().and_then(|id| invalid.take("package", id.parse::<ImageId>()))
+    if let Some(id) = &body.package
+        && let Some(package) = invalid.take("package", id.parse::<ImageId>())
     {
-        template.origin.take_if(|_| template.package != package);
+        if template.package != package {
+            template.origin = None;
+        }
         template.package = package;
     }
 
@@ -158,8 +163,8 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
         template.origin = invalid.take("origin", verified).map(Box::new);
     }
 
-    if let Some(program) =
-        body.program.as_ref().and_then(|program| invalid.take("program", Program::try_from(program)))
+    if let Some(program) = &body.program
+        && let Some(program) = invalid.take("program", Program::try_from(program))
     {
         invalid.take("program", scp_formats::restrictions::check(&program.closed_paths));
         let before = std::mem::take(&mut template.program);
@@ -185,19 +190,8 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
         template.package != old_package || template.program.is_pulled() || template.program.is_composed();
     template.program.honours_image = template.program.runtime == Runtime::Oci && (honoured_image || is_new);
     change_serving(&mut template.program, body, invalid);
+    change_env(template, body, invalid);
 
-    for (name, value) in &body.env {
-        invalid.check(name != "PORT" || value.is_none(), "env", texts::platform_sets_port());
-        match value {
-            Some(value) => template.env.insert(name.clone(), value.clone()),
-            None => template.env.remove(name),
-        };
-    }
-
-    let env_bytes: usize =
-        body.env.iter().map(|(name, value)| name.len() + value.as_ref().map_or(0, String::len)).sum();
-    let too_long = scp_model::message::too_long(env_bytes, TEMPLATE_BYTES_MAX).english();
-    invalid.check(env_bytes <= TEMPLATE_BYTES_MAX, "env", too_long);
     template.memory_mib = body.memory_mib.unwrap_or(template.memory_mib);
     template.vcpus = body.vcpus.unwrap_or(template.vcpus);
     template.restarts += u64::from(body.restart);
@@ -229,14 +223,29 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     }
 }
 
+fn change_env(template: &mut Template, body: &v1::AppChange, invalid: &mut Invalid) {
+    for (name, value) in &body.env {
+        invalid.check(name != "PORT" || value.is_none(), "env", texts::platform_sets_port());
+        match value {
+            Some(value) => template.env.insert(name.clone(), value.clone()),
+            None => template.env.remove(name),
+        };
+    }
+
+    let env_bytes: usize =
+        body.env.iter().map(|(name, value)| name.len() + value.as_ref().map_or(0, String::len)).sum();
+    let too_long = scp_model::message::too_long(env_bytes, TEMPLATE_BYTES_MAX).english();
+    invalid.check(env_bytes <= TEMPLATE_BYTES_MAX, "env", too_long);
+}
+
 /// Returns a runtime's default root file system.
 fn default_root(state: &State, runtime: Runtime) -> Option<Name> {
     state.default_recipe(Software::Language(runtime)).map(Recipe::name)
 }
 
 fn change_root(program: &mut Program, body: &v1::AppChange, invalid: &mut Invalid) {
-    if let Some(name) =
-        body.runtime_version.as_ref().and_then(|version| invalid.take("runtime_version", Name::new(version)))
+    if let Some(version) = &body.runtime_version
+        && let Some(name) = invalid.take("runtime_version", Name::new(version))
         && program.root.is_none()
         && program.root_spec().is_none_or(|spec| spec.name != name)
     {
@@ -254,12 +263,13 @@ fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppCh
         Some("") => template.persistence = None,
         Some(text) => {
             let Some(share) = invalid.take("persistent_share", look.find(Kind::Volume, text)) else { return };
-            let inherited = body.inherited_directories.iter().cloned().collect();
-            // `access` is a placeholder; the state derives the real value.
-            let new =
-                Persistence { share, access: FileAccess::Local, conflicts: Conflicts::Refuse, inherited };
-            template.persistence =
-                template.persistence.take().filter(|persistence| persistence.share == share).or(Some(new));
+            if template.persistence.as_ref().is_none_or(|persistence| persistence.share != share) {
+                let inherited = body.inherited_directories.iter().cloned().collect();
+                // `access` is a placeholder; the state derives the real value.
+                let access = FileAccess::Local;
+                template.persistence =
+                    Some(Persistence { share, access, conflicts: Conflicts::Refuse, inherited });
+            }
         }
     }
 
@@ -283,10 +293,11 @@ fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppCh
 
 /// Applies the changes to the application's serving rules.
 fn change_serving(program: &mut Program, body: &v1::AppChange, invalid: &mut Invalid) {
-    let serving =
-        body.serving.clone().and_then(|serving| invalid.take("serving", Serving::try_from(serving)));
-
-    program.serving = serving.or(program.serving.take());
+    if let Some(serving) = &body.serving
+        && let Some(serving) = invalid.take("serving", Serving::try_from(serving.clone()))
+    {
+        program.serving = Some(serving);
+    }
     if let Some(stated) = &body.stated {
         program.stated.clone_from(stated);
     }
@@ -296,28 +307,11 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
     let id = invalid.take("bind.database", look.find(Kind::Database, &asked.database))?;
     let database = look.state.spec_of::<Database>(id)?;
     let before = template.databases.get(&database.engine).filter(|before| before.database == id);
-    let mut existing = |field: &str, asked: Option<&str>, before: Option<&Name>, known: BTreeSet<&Name>| {
-        let name =
-            asked.or(before.map(Name::as_str)).ok_or_else(scp_model::texts::needed_term).and_then(|name| {
-                let found = known.into_iter().find(|candidate| candidate.as_str() == name).cloned();
-                found.ok_or_else(|| format!("the database has no {name}").into())
-            });
-        invalid.take(field, name)
-    };
 
-    let user = existing(
-        "bind.user",
-        asked.user.as_deref(),
-        before.map(|binding| &binding.user),
-        database.users.keys().collect(),
-    );
-
-    let schema = existing(
-        "bind.schema",
-        asked.schema.as_deref(),
-        before.map(|binding| &binding.schema),
-        database.schemas.iter().collect(),
-    );
+    let user = asked.user.as_deref().or(before.map(|binding| binding.user.as_str()));
+    let user = invalid.take("bind.user", find_name(user, database.users.keys()));
+    let schema = asked.schema.as_deref().or(before.map(|binding| binding.schema.as_str()));
+    let schema = invalid.take("bind.schema", find_name(schema, database.schemas.iter()));
 
     let password = asked.password.clone().or_else(|| before.map(|binding| binding.password.clone()));
     let scheme = asked
@@ -347,6 +341,13 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
 
     template.databases.insert(database.engine, binding);
     Some(())
+}
+
+/// Finds a required name among the users or the logical databases of a database.
+fn find_name<'a>(name: Option<&str>, mut known: impl Iterator<Item = &'a Name>) -> Result<Name, Text> {
+    let name = name.ok_or_else(scp_model::texts::needed_term)?;
+    let found = known.find(|candidate| candidate.as_str() == name);
+    found.cloned().ok_or_else(|| format!("the database has no {name}").into())
 }
 
 fn ranges(field: &str, texts: &[String], invalid: &mut Invalid) -> BTreeSet<IpRange> {

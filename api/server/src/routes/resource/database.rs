@@ -37,6 +37,7 @@ use scp_model::{
         Restore, upgrade::FormerVersion,
     },
     message,
+    node::Node,
     resource::{Resource, Spec},
     unit::root::Software,
 };
@@ -52,6 +53,8 @@ use crate::{
     v1::{self, NewResource, Problem},
     view::encryption,
 };
+
+const DEFAULT_RESOURCES: Resources = Resources { vcpus: 1, memory_mib: 1 << 10, disk_mib: 10 << 10 };
 
 fn durability(asked: v1::Durability) -> Durability {
     match asked {
@@ -72,17 +75,14 @@ fn phase(phase: MemberPhase) -> &'static str {
 
 /// The engine, if any server has it or the city can build it.
 fn installed(state: &State, engine: Engine) -> Result<Engine, String> {
+    let is_available = state.storage.engines.values().any(|engines| engines.contains_key(&engine))
+        || state.nodes.values().any(|node| node.app_support.builds_roots)
+        || Software::Engine(engine).recipes().any(|recipe| state.root_archive(&recipe.into()).is_some());
+    if is_available {
+        return Ok(engine);
+    }
+
     let packages = match engine {
-        _ if state.storage.engines.values().any(|engines| engines.contains_key(&engine)) => {
-            return Ok(engine);
-        }
-        _ if state.nodes.values().any(|node| node.app_support.builds_roots) => return Ok(engine),
-        _ if Software::Engine(engine)
-            .recipes()
-            .any(|recipe| state.root_archive(&recipe.into()).is_some()) =>
-        {
-            return Ok(engine);
-        }
         Engine::Postgres => "postgresql",
         Engine::Mysql => "mariadb-server-core mariadb-backup mariadb-client",
     };
@@ -160,6 +160,33 @@ fn member_view(state: &State, node: NodeId, member: &Member) -> v1::DatabaseMemb
     }
 }
 
+/// Returns `None` until the database has a full backup.
+fn backup_view(database: &Database, status: &DatabaseStatus) -> Option<v1::DatabaseBackup> {
+    let backup = &status.backup;
+    if backup.full_at == Timestamp(0) {
+        return None;
+    }
+
+    let is_checked = backup.checked_at != Timestamp(0);
+    Some(v1::DatabaseBackup {
+        full_at: backup.full_at.into(),
+        until: backup.until.into(),
+        checked_at: is_checked.then(|| backup.checked_at.into()),
+        aside: backup.aside.iter().map(aside).collect(),
+        size_mib: backup.size_mib,
+        kept_moments: database.kept_moments.iter().copied().map(v1::Time).collect(),
+    })
+}
+
+/// Returns `None` until the database has its public address.
+fn outside_view(outside: &Outside) -> Option<v1::DatabaseOutside> {
+    Some(v1::DatabaseOutside {
+        address: outside.address?.to_string(),
+        allow: outside.from.iter().map(ToString::to_string).collect(),
+        requires_tls: outside.requires_tls,
+    })
+}
+
 impl Served for Database {
     type View = v1::Database;
     type Create = v1::DatabaseCreate;
@@ -206,14 +233,7 @@ impl Served for Database {
             rotating_users: users::rotating(self),
             databases: restore::inner_databases(state, resource, self),
             extensions: self.extensions.iter().map(ToString::to_string).collect(),
-            backup: (status.backup.full_at.0 > 0).then(|| v1::DatabaseBackup {
-                full_at: status.backup.full_at.into(),
-                until: status.backup.until.into(),
-                checked_at: Some(status.backup.checked_at).filter(|at| at.0 > 0).map(Into::into),
-                aside: status.backup.aside.iter().map(aside).collect(),
-                size_mib: status.backup.size_mib,
-                kept_moments: self.kept_moments.iter().copied().map(v1::Time).collect(),
-            }),
+            backup: backup_view(self, &status),
             locale: self.locale.clone(),
             default_locale: self.defaults.locale.clone(),
             default_time_zone: self.defaults.time_zone.clone(),
@@ -221,14 +241,7 @@ impl Served for Database {
             row_security: users::row_security(&status),
             settings: self.settings.clone(),
             encryption: encryption::of_database(state, resource.id, self),
-            public: self.outside.as_ref().and_then(|outside| {
-                let allow = outside.from.iter().map(ToString::to_string).collect();
-                Some(v1::DatabaseOutside {
-                    address: outside.address?.to_string(),
-                    allow,
-                    requires_tls: outside.requires_tls,
-                })
-            }),
+            public: self.outside.as_ref().and_then(outside_view),
         }
     }
 
@@ -241,9 +254,11 @@ impl Served for Database {
         changed.members = body.members.unwrap_or(self.members);
         changed.resources.disk_mib = body.storage_mib.unwrap_or(self.resources.disk_mib);
         changed.durability = body.durability.map_or(self.durability, durability);
+
         let name = |text: &str| Name::new(text).map_err(|error| error.to_string());
         users::change(&mut changed, body, invalid)?;
         settings::change(&mut changed, body, invalid);
+
         changed.full_after = body.backup_after.map_or(self.full_after, |after| after.0);
         changed.kept_moments.extend(body.keep_moment.map(|at| at.0));
         changed.kept_moments.retain(|at| body.release_moment.is_none_or(|released| released.0 != *at));
@@ -251,16 +266,19 @@ impl Served for Database {
         if body.encrypt && !self.encryption.is_on() {
             changed.encryption = Encryption::Converted;
         }
+
         if let Some(public) = &body.public {
             changed.outside = Some(outside(look, public, self.outside.as_ref(), invalid)?);
         }
         if body.private == Some(true) {
             changed.outside = None;
         }
+
         if let Some(database) = &body.database {
             changed.schemas.insert(invalid.take("database", name(database))?);
         }
         settings::change_sort_orders(&mut changed, body, invalid);
+
         if let Some(extension) = &body.extension {
             if self.engine == Engine::Mysql {
                 let none = "MariaDB has none; what it can do is there for all its users".to_owned();
@@ -271,10 +289,11 @@ impl Served for Database {
         }
         if let Some(extension) = &body.without_extension {
             let extension = invalid.take("without_extension", name(extension))?;
-            let known = changed.extensions.remove(&extension);
-            let known = known.then_some(()).ok_or_else(|| format!("{extension} was not asked for"));
-            invalid.take("without_extension", known)?;
+            if !changed.extensions.remove(&extension) {
+                invalid.take::<(), _>("without_extension", Err(format!("{extension} was not asked for")))?;
+            }
         }
+
         Some(Spec::Database(changed))
     }
 }
@@ -321,7 +340,7 @@ impl Made for Database {
 
         // If this is a retry, reuse the existing database's random values, because new ones would differ.
         let id = body.id.as_deref().and_then(|id| id.parse::<ResourceId>().ok());
-        let first = id.and_then(|id| look.state.spec_of::<Self>(id));
+        let existing = id.and_then(|id| look.state.spec_of::<Self>(id));
 
         let (source, from) = from.unzip();
         let restored = source.zip(from.as_ref()).and_then(|(database, from)| {
@@ -334,11 +353,7 @@ impl Made for Database {
             "is that of the backup in a restore",
         );
 
-        let sizes = source
-            .map_or(Resources { vcpus: 1, memory_mib: 1 << 10, disk_mib: 10 << 10 }, |source| {
-                source.resources
-            });
-
+        let sizes = source.map_or(DEFAULT_RESOURCES, |source| source.resources);
         let mut users = source.map(|source| source.users.clone()).unwrap_or_default();
         users.insert(name.clone(), password);
 
@@ -353,12 +368,12 @@ impl Made for Database {
             durability: durability(body.durability),
             network,
             addresses: BTreeSet::new(),
-            users: first.map_or(users, |first| first.users.clone()),
+            users: existing.map_or(users, |existing| existing.users.clone()),
             schemas: source.map_or_else(|| [name].into(), |source| source.schemas.clone()),
             extensions: source.map(|source| source.extensions.clone()).unwrap_or_default(),
             restarts: 0,
             outside,
-            secret: first.map_or_else(|| Digest(rand::random()), |first| first.secret),
+            secret: existing.map_or_else(|| Digest(rand::random()), |existing| existing.secret),
             full_after: Timestamp(0),
             from,
             version: invalid.take("version", upgrade::version(look.state, engine, stated))?,
@@ -435,6 +450,16 @@ pub(crate) async fn log(
     Ok(console::text(&call, bytes.into()))
 }
 
+/// Finds a node that is up and has a confirmed member that is still starting, if the database has a primary.
+fn starting_replica<'a>(state: &'a State, status: &DatabaseStatus) -> Option<&'a Node> {
+    status.primary?;
+    let starting = status
+        .members
+        .iter()
+        .filter(|(_, member)| member.is_confirmed && member.phase == MemberPhase::Starting);
+    starting.filter_map(|(node, _)| state.nodes.get(node)).find(|node| node.is_up())
+}
+
 pub(crate) async fn switchover(
     mut call: Call,
     Path(name): Path<String>,
@@ -452,11 +477,7 @@ pub(crate) async fn switchover(
 
     // Refuse a switchover while a replica is starting: commits may be waiting for that replica, and the
     // switchover would close their sessions.
-    let members =
-        status.into_iter().filter(|status| status.primary.is_some()).flat_map(|status| &status.members);
-    let starting = members.filter(|(_, member)| member.is_confirmed && member.phase == MemberPhase::Starting);
-    if let Some(node) = starting.filter_map(|(node, _)| call.state.nodes.get(node)).find(|node| node.is_up())
-    {
+    if let Some(node) = status.and_then(|status| starting_replica(&call.state, status)) {
         let why = texts::replica_does_not_follow_yet(&node.profile.name);
         return Err(Problem::new(Code::WrongState, why)
             .remedy(scp_model::texts::repeat().colon(&format!("scpctl db switchover {id}"))));

@@ -63,11 +63,11 @@ impl Made for ExternalNetwork {
     fn asked(_: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
         let range = invalid.take("range", body.range.parse());
         let excluded = ranges(&body.excluded, "excluded", invalid);
-        let gateway = body.gateway.as_deref().map(|text| invalid.take("gateway", text.trim().parse()));
+        let gateway = body.gateway.as_deref().and_then(|text| invalid.take("gateway", text.trim().parse()));
         Some(Spec::ExternalNetwork(Self {
             range: range?,
             excluded: excluded?,
-            gateway: gateway.flatten(),
+            gateway,
             interface: body.interface.clone(),
             vlan: body.vlan,
             reaches_servers: body.reaches_servers,
@@ -100,7 +100,7 @@ fn at_port(
     FloatingIp { port, fixed_address: named.or(floating.fixed_address), ..floating }
 }
 
-fn forward_shown(state: &State, forward: &PortForward) -> v1::PortForward {
+fn forward_view(state: &State, forward: &PortForward) -> v1::PortForward {
     let vm = state.spec_of::<Port>(forward.port).and_then(|port| port.vm);
     v1::PortForward {
         port: format!("{}:{}", forward.protocol.word(), forward.number),
@@ -124,12 +124,20 @@ fn one_port(text: &str) -> Result<(ForwardProtocol, u16), String> {
 }
 
 /// Why a port cannot be forwarded to a second VM.
-fn taken(state: &State, floating: &FloatingIp, forward: &PortForward) -> Text {
-    let v1::PortForward { port, vm, .. } = forward_shown(state, forward);
+fn why_taken(state: &State, floating: &FloatingIp, forward: &PortForward) -> Text {
+    let v1::PortForward { port, vm, .. } = forward_view(state, forward);
     let vm = vm.map(|vm| vm.name).unwrap_or_default();
     let address = floating.address.map(|address| address.to_string()).unwrap_or_default();
     texts::port_already_leads_to_vm(&port, &vm)
         .colon(&format!("scpctl floating-ip forward {address} --remove {port}"))
+}
+
+fn find_forward(
+    forwards: &BTreeSet<PortForward>,
+    protocol: ForwardProtocol,
+    number: u16,
+) -> Option<PortForward> {
+    forwards.iter().find(|forward| forward.protocol == protocol && forward.number == number).copied()
 }
 
 /// The forwards of a floating IP after a change.
@@ -142,19 +150,18 @@ fn forwards(
     let mut forwards = before.forwards.clone();
     for text in &body.remove {
         let (protocol, number) = invalid.take("remove", one_port(text))?;
-        let there =
-            forwards.iter().find(|forward| (forward.protocol, forward.number) == (protocol, number)).copied();
-        let there = there.ok_or_else(|| format!("{text} is not forwarded"));
-        forwards.remove(&invalid.take("remove", there)?);
+        let existing =
+            find_forward(&forwards, protocol, number).ok_or_else(|| format!("{text} is not forwarded"));
+        forwards.remove(&invalid.take("remove", existing)?);
     }
 
     for new in &body.forward {
         let (protocol, number) = invalid.take("forward", one_port(&new.port))?;
         let port = invalid.take("forward", port_of(look, &new.vm))?;
-        let former =
-            forwards.iter().find(|forward| (forward.protocol, forward.number) == (protocol, number)).copied();
-        if let Some(former) = former.filter(|former| former.port != port) {
-            invalid.add("forward", taken(look.state, before, &former));
+        if let Some(former) = find_forward(&forwards, protocol, number)
+            && former.port != port
+        {
+            invalid.add("forward", why_taken(look.state, before, &former));
         }
         forwards.retain(|forward| (forward.protocol, forward.number) != (protocol, number));
         forwards.insert(PortForward { protocol, number, port, to_number: new.to.unwrap_or(number) });
@@ -174,7 +181,7 @@ impl Served for FloatingIp {
             external_network: reference(state, Kind::ExternalNetwork, self.external),
             port: self.port.map(|port| reference(state, Kind::Port, port)),
             vm: vm.map(|vm| vm_reference(state, vm)),
-            forwards: self.forwards.iter().map(|forward| forward_shown(state, forward)).collect(),
+            forwards: self.forwards.iter().map(|forward| forward_view(state, forward)).collect(),
         }
     }
 
@@ -193,14 +200,8 @@ impl Served for FloatingIp {
         invalid.check(body.vm.is_none() || body.port.is_none(), "port", "give either this or vm");
         let forwards = if body.port.is_some() && !forwards_change { self.forwards.clone() } else { forwards };
         let floating = Self { port, forwards, ..self.clone() };
-
-        Some(Spec::FloatingIp(at_port(
-            floating,
-            look,
-            body.port.as_deref(),
-            body.fixed_address.as_deref(),
-            invalid,
-        )))
+        let floating = at_port(floating, look, body.port.as_deref(), body.fixed_address.as_deref(), invalid);
+        Some(Spec::FloatingIp(floating))
     }
 }
 
@@ -221,19 +222,11 @@ impl Made for FloatingIp {
         };
 
         let external = invalid.take("external_network", external);
-        let address = body.address.as_deref().map(|text| invalid.take("address", text.trim().parse()));
-        let port = body.vm.as_deref().map(|vm| invalid.take("vm", port_of(look, vm)));
-        let address = address.flatten();
-        let port = port.flatten();
+        let address = body.address.as_deref().and_then(|text| invalid.take("address", text.trim().parse()));
+        let port = body.vm.as_deref().and_then(|vm| invalid.take("vm", port_of(look, vm)));
         invalid.check(body.vm.is_none() || body.port.is_none(), "port", "give either this or vm");
         let floating = Self { address, port, ..Self::of_network(external?) };
-
-        Some(Spec::FloatingIp(at_port(
-            floating,
-            look,
-            body.port.as_deref(),
-            body.fixed_address.as_deref(),
-            invalid,
-        )))
+        let floating = at_port(floating, look, body.port.as_deref(), body.fixed_address.as_deref(), invalid);
+        Some(Spec::FloatingIp(floating))
     }
 }

@@ -13,10 +13,10 @@ use scp_backend::{
     requests::{CompareReplicas, SLOW, ZeroDamagedBlocks},
 };
 use scp_model::{
-    Command, ImageId, Kind, Subject,
+    Command, ImageId, Kind, ResourceId, Subject,
     command::{AcceptReplica, Access},
+    image::Image,
     resource::{Resource, Spec},
-    vm::snapshot::SnapshotPart,
     volume::{Defect, Flattening, IoLimits, REPLICAS, ReplicaFormat, Share, Volume},
 };
 use scp_operations::{
@@ -69,13 +69,12 @@ impl Served for Volume {
         let image = self.image.and_then(|id| state.compute.images.get(&id));
         let flattened =
             self.flattening == Flattening::Done || image.is_some_and(|image| image.is_in_replicas());
-        let image =
-            image.map(|image| v1::Reference { id: image.id.to_string(), name: image.name.to_string() });
+
         v1::Volume {
             size_mib: self.size_mib,
             wanted_replicas: self.replicas,
             replicas: replicas.collect(),
-            image,
+            image: image.map(image_reference),
             vm: self.vm.map(|vm| vm_reference(state, vm)),
             boots: self.is_root,
             checks: self.checks,
@@ -86,10 +85,7 @@ impl Served for Volume {
             encryption: encryption::of_volume(state, resource.id, self),
             flattened,
             snapshots_mib: snapshots.map(|snapshot| snapshot.saved_mib).reduce(u64::saturating_add),
-            former_contents: state
-                .former_contents(resource.id)
-                .last()
-                .map(|image| v1::Reference { id: image.id.to_string(), name: image.name.to_string() }),
+            former_contents: state.former_contents(resource.id).last().map(image_reference),
             restoring: state.fill_of(resource.id).is_some() || state.is_reverting(resource.id),
         }
     }
@@ -167,20 +163,8 @@ impl Served for Volume {
 
         let name = &image.name;
         let volume = &resource.name;
-        let is_own = |part: &SnapshotPart| {
-            let replacement = state.volume_to_revert(part.vm, &part.source);
-            part.source.id == resource.id
-                || self.image == after.image
-                || replacement.is_some_and(|(other, _)| other.id == resource.id)
-        };
-
-        let is_foreign = self.image != after.image
-            && image.source.is_some_and(|source| {
-                ![resource.id, holder_of(image.id)].contains(&source.volume)
-                    && source.clone != Some(resource.id)
-            });
-
-        if !body.force && image.snapshot.as_ref().map_or(is_foreign, |part| !is_own(part)) {
+        let keeps_image = self.image == after.image;
+        if !body.force && !keeps_image && is_of_another_volume(state, image, resource.id) {
             let why = texts::snapshot_another_volume_than(&name, &volume);
             let remedy = format!(
                 "To overwrite {volume} with it, add --force. For a new volume from it: scpctl volume create {name} --from-image {name}"
@@ -206,6 +190,23 @@ impl Served for Volume {
             |after: &Self| after.share.is_some() && (self.share.is_none() || after.is_reverted_from(self));
         if after.is_some_and(is_foreign) { may_mount_foreign(call) } else { Ok(()) }
     }
+}
+
+/// Whether the image is a snapshot of a volume that is neither `volume`, nor one that `volume` stands in for.
+fn is_of_another_volume(state: &State, image: &Image, volume: ResourceId) -> bool {
+    if let Some(part) = &image.snapshot {
+        let replacement = state.volume_to_revert(part.vm, &part.source);
+        let is_own = part.source.id == volume || replacement.is_some_and(|(other, _)| other.id == volume);
+        return !is_own;
+    }
+
+    let Some(source) = image.source else { return false };
+    let is_own = [volume, holder_of(image.id)].contains(&source.volume) || source.clone == Some(volume);
+    !is_own
+}
+
+fn image_reference(image: &Image) -> v1::Reference {
+    v1::Reference { id: image.id.to_string(), name: image.name.to_string() }
 }
 
 const fn format_name(format: ReplicaFormat) -> &'static str {
@@ -265,8 +266,8 @@ impl Made for Volume {
         let why = "no server can serve one. On each that is to: apt-get install nfs-ganesha nfs-ganesha-vfs rpcbind";
         invalid.check(has_server, "share", why);
 
-        let least = image.map(|image| image.content.virtual_size_bytes.div_ceil(1 << 20));
-        let size = body.size_mib.or(least).ok_or_else(texts::needed_without_image_nothing_says);
+        let image_mib = image.map(|image| image.content.virtual_size_bytes.div_ceil(1 << 20));
+        let size = body.size_mib.or(image_mib).ok_or_else(texts::needed_without_image_nothing_says);
         let size_mib = invalid.take("size_mib", size)?;
 
         let replicas = body.replicas.unwrap_or(REPLICAS);

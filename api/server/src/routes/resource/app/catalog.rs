@@ -33,7 +33,7 @@ use crate::{
 /// Maximum size of a signed entry, which has a program, some names and a certificate.
 const DOCUMENT_BYTES_MAX: usize = 32 << 10;
 
-fn permitted<'a>(
+fn find_permitted_app<'a>(
     call: &'a Call,
     action: Action,
     name: &str,
@@ -66,7 +66,7 @@ pub(crate) async fn app_package(
     Path(name): Path<String>,
     Params(query): Params<v1::AppPackageQuery>,
 ) -> Answer {
-    let app = permitted(&call, Action::ResourceManage, &name, query.project.as_deref())?;
+    let app = find_permitted_app(&call, Action::ResourceManage, &name, query.project.as_deref())?;
     let list = format!("scpctl app releases {}", app.resource.name);
     let missing = |why: &str| Problem::invalid_field("release", format!("{why}: {list}"));
     let number = query.release.or(app.status.live).ok_or_else(|| missing("none is live"))?;
@@ -81,18 +81,14 @@ pub(crate) async fn publish_app(
     Params(query): Params<v1::OneQuery>,
     Body(body): Body<v1::AppPublish>,
 ) -> Answer {
-    let app = permitted(&call, Action::AppPublish, &name, query.project.as_deref())?;
+    let app = find_permitted_app(&call, Action::AppPublish, &name, query.project.as_deref())?;
     let package = body.package.parse().map_err(|_| Problem::invalid_field("package", "is not an id"))?;
     let live = app.status.live.filter(|live| *live == body.release);
-    let template = &live
-        .and_then(|live| app.status.releases.get(&live))
-        .ok_or_else(|| {
-            Problem::invalid_field(
-                "release",
-                format!("is not live: scpctl app releases {}", app.resource.name),
-            )
-        })?
-        .template;
+    let Some(release) = live.and_then(|live| app.status.releases.get(&live)) else {
+        let why = format!("is not live: scpctl app releases {}", app.resource.name);
+        return Err(Problem::invalid_field("release", why));
+    };
+    let template = &release.template;
 
     let needed = |engine, binding: &Binding| NeededDatabase {
         schema: binding.schema.clone(),
@@ -133,8 +129,8 @@ pub(crate) async fn unpublish_app(
     Path(name): Path<String>,
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
-    let change =
-        with_publication(permitted(&call, Action::AppPublish, &name, query.project.as_deref())?, None);
+    let app = find_permitted_app(&call, Action::AppPublish, &name, query.project.as_deref())?;
+    let change = with_publication(app, None);
     call.commit(change).await?;
     call.no_content()
 }
@@ -198,7 +194,8 @@ pub(crate) async fn list_catalog(call: Call) -> Answer {
 fn offered<'a>(call: &'a Call, name: &str) -> Result<(&'a Resource, &'a Publication), Problem> {
     call.may(Action::CityResourceRead, Scope::City)?;
     let (app, publication) = published(call, name)?;
-    call.may_copy(publication.package).map(|()| (app, publication))
+    call.may_copy(publication.package)?;
+    Ok((app, publication))
 }
 
 pub(crate) async fn signed_catalog_entry(call: Call, Path(name): Path<String>) -> Answer {
@@ -257,8 +254,9 @@ pub(super) fn verified_origin(
     }
 
     let class = entry.data_class.as_deref().map(str::parse::<DataClass>).transpose();
-    if let Some(class) =
-        class.map_err(|error| error.to_string())?.filter(|class| *class > state.class_of_image(package))
+    let class = class.map_err(|error| error.to_string())?;
+    if let Some(class) = class
+        && class > state.class_of_image(package)
     {
         return Err(format!(
             "is {class} data, and the project has no such class. Choose another project, or declare it: scpctl project policy --help"

@@ -67,9 +67,11 @@ pub(crate) async fn stage_package(
     let why = format!("is a file's name of 1 to {FILE_NAME_BYTES_MAX} bytes, without a directory");
     invalid.check(is_plain && (1..=FILE_NAME_BYTES_MAX).contains(&file_name.len()), "file_name", why);
     invalid.finish()?;
+
     let project = valid(project);
     call.may(Action::ResourceManage, Scope::Project(project))?;
     staging::may_be_on(&call.state, call.cluster().node(), project, &file_name)?;
+
     let length = content_length(&request)?;
     if length > STAGED_BYTES_MAX {
         return Err(Problem::new(Code::TooLarge, texts::archive_has_at_most_bytes(&STAGED_BYTES_MAX))
@@ -82,6 +84,7 @@ pub(crate) async fn stage_package(
     let shared = &call.server.shared;
     let (_place, body) = receive(&call, Some(project).into(), request)?;
     let (file, _room) = shared.staging.receive(project, length, body).await?;
+
     let compose = v1::ComposeOptions { file: about.compose_file, ..Default::default() };
     let flags = Box::new(Settings { name, compose, ..Settings::default() });
     let apps = call.state.apps().filter(|app| app.resource.project == Some(project));
@@ -90,6 +93,7 @@ pub(crate) async fn stage_package(
     let job = Job::Analyse { file_name: file_name.clone(), flags, apps: apps.collect() };
     let analysed =
         response(shared.staging.read(Some(project), job, Some(&file), None).await?, &call.state, project)?;
+
     let id = ImageId(Uuid::now_v7());
     let mut header = file_name.into_bytes();
     header.resize(FILE_NAME_BYTES_MAX, 0);
@@ -97,16 +101,26 @@ pub(crate) async fn stage_package(
     let record = files::store(&call, id, project, files::STAGED_NAME, length, Box::pin(bytes)).await?;
     let expires_at = call.cluster().now().plus_ms(KEPT_MS).into();
     call.step().commit(record).await?;
+
+    remove_oldest(&call, project).await;
+    files::await_replica(&call, id).await;
+    call.created(&v1::StagedPackage { id: id.to_string(), expires_at, ..analysed })
+}
+
+/// Deletes the caller's oldest staged archives, so that a new one, which `call`'s state lacks, is within the limit.
+async fn remove_oldest(call: &Call, project: ProjectId) {
     // Image ids sort by creation time, so this list has the oldest archive first.
-    let earlier: Vec<ImageId> = (call.state.compute.images.values())
-        .filter(|image| is_staged(image) && image.project == project && image.uploaded_by == user_of(&call))
+    let earlier: Vec<ImageId> = call
+        .state
+        .compute
+        .images
+        .values()
+        .filter(|image| is_staged(image) && image.project == project && image.uploaded_by == user_of(call))
         .map(|image| image.id)
         .collect();
     for old in earlier.into_iter().rev().skip(OF_ONE_USER_MAX - 1) {
-        remove(&call, &old.to_string()).await;
+        remove(call, &old.to_string()).await;
     }
-    files::await_replica(&call, id).await;
-    call.created(&v1::StagedPackage { id: id.to_string(), expires_at, ..analysed })
 }
 
 pub(super) fn contents(mut file: File) -> Result<ByteStream, Problem> {

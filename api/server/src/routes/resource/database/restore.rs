@@ -2,7 +2,7 @@
 
 use scp_model::{
     Kind, Name, NodeId, ResourceId, ResourceKey, Text, Timestamp,
-    database::{Database, DatabaseStatus, Engine, Member, MemberPhase, Restore},
+    database::{Database, DatabaseStatus, Engine, Member, MemberPhase, Restore, upgrade::Period},
     resource::Resource,
 };
 use scp_state::State;
@@ -35,47 +35,61 @@ pub(super) fn source<'a>(
         return Err(format!("{text} is {}", source.engine.product()).into());
     }
 
-    match (backup.full_at, aside) {
-        (Timestamp(0), _)
-            if source.former_versions.last().is_none_or(|former| former.until < source.restored_at) =>
-        {
-            Err(texts::has_no_backup_yet_one(&text).colon(&format!("scpctl db backup {text} --wait")))
-        }
-        (_, Some(_)) if to.is_some() => {
-            Err("diverged transactions are restored as a whole, not to a point in time".into())
-        }
-        (_, Some(at)) if !backup.aside.iter().any(|aside| aside.at == at) => {
-            Err(format!("nothing of {text} was set aside then. See what was: scpctl db show {text}").into())
-        }
-        _ if to.is_some_and(|to| to > backup.until.plus_ms(UNTIL_LAGS_MS)) => {
-            Err(texts::point_in_time_past_end(&v1::Time(backup.until))
-                .colon(&format!("scpctl db restore {text}")))
-        }
-        _ if to.is_some_and(|to| to < resource.created_at) => {
-            Err(texts::point_in_time_before_created(&resource.name, &v1::Time(resource.created_at)))
-        }
-        _ if to.is_some_and(|to| to < source.restored_at) => {
-            Err(texts::point_in_time_before_was(&text, &v1::Time(source.restored_at))
-                .colon(&"scpctl backup list"))
-        }
-        (_, aside) => {
-            let mut periods = source.periods().into_iter().map(|(_, period)| period);
+    let has_former_backup =
+        source.former_versions.last().is_some_and(|former| former.until >= source.restored_at);
+    if backup.full_at == Timestamp(0) && !has_former_backup {
+        return Err(texts::has_no_backup_yet_one(&text).colon(&format!("scpctl db backup {text} --wait")));
+    }
 
-            // Until an upgraded database has its first full backup, the latest restorable time is from before
-            // the upgrade.
-            let is_new = !source.period().contains(backup.full_at) || backup.full_at == Timestamp(0);
-            let last = if is_new { source.former_versions.last().map(|former| former.until) } else { None };
-            let period = to
-                .or(aside)
-                .or(last)
-                .and_then(|at| periods.find(|period| period.contains(at)))
-                .unwrap_or(source.period());
-
-            let secret = source.secret;
-            let encryption = source.encryption;
-            Ok((source, Restore { of, secret, to, aside, encryption, period, at_least: Timestamp(0) }))
+    if let Some(at) = aside {
+        if to.is_some() {
+            return Err("diverged transactions are restored as a whole, not to a point in time".into());
+        }
+        if !backup.aside.iter().any(|aside| aside.at == at) {
+            return Err(
+                format!("nothing of {text} was set aside then. See what was: scpctl db show {text}").into()
+            );
         }
     }
+
+    if let Some(to) = to {
+        if to > backup.until.plus_ms(UNTIL_LAGS_MS) {
+            let why = texts::point_in_time_past_end(&v1::Time(backup.until));
+            return Err(why.colon(&format!("scpctl db restore {text}")));
+        }
+        if to < resource.created_at {
+            return Err(texts::point_in_time_before_created(&resource.name, &v1::Time(resource.created_at)));
+        }
+        if to < source.restored_at {
+            let why = texts::point_in_time_before_was(&text, &v1::Time(source.restored_at));
+            return Err(why.colon(&"scpctl backup list"));
+        }
+    }
+
+    let restore = Restore {
+        of,
+        secret: source.secret,
+        to,
+        aside,
+        encryption: source.encryption,
+        period: period_to_restore(source, to.or(aside), backup.full_at),
+        at_least: Timestamp(0),
+    };
+    Ok((source, restore))
+}
+
+/// The period of the engine version whose backups contain the `requested` time, or else the latest restorable time.
+fn period_to_restore(source: &Database, requested: Option<Timestamp>, full_backup_at: Timestamp) -> Period {
+    let current = source.period();
+
+    // Until an upgraded database has its first full backup, the latest restorable time is from before the upgrade.
+    let has_full_backup = current.contains(full_backup_at) && full_backup_at != Timestamp(0);
+    let latest =
+        if has_full_backup { None } else { source.former_versions.last().map(|former| former.until) };
+    let Some(time) = requested.or(latest) else { return current };
+
+    let mut periods = source.periods().into_iter().map(|(_, period)| period);
+    periods.find(|period| period.contains(time)).unwrap_or(current)
 }
 
 /// The time that a restore into the database `id` must reach. See [`Restore::at_least`].

@@ -23,24 +23,14 @@ const DNS_PORT: u16 = 53;
 pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsChange, invalid: &mut Invalid) {
     let before = settings.acme.take().unwrap_or_default();
     let Some(directory) = optional(body.acme_directory.as_deref(), Some(&before.directory)) else {
-        let texts = [
-            &body.acme_contact,
-            &body.acme_root,
-            &body.acme_eab_id,
-            &body.acme_eab_key,
-            &body.acme_dns_server,
-            &body.acme_dns_key,
-        ];
-
-        let is_partial =
-            texts.into_iter().flatten().chain(body.acme_names.values()).any(|text| !text.is_empty())
-                || body.acme_wildcard == Some(true);
-        return invalid.check(!is_partial, "acme_directory", texts::needed_for_other_settings_acme());
+        invalid.check(!sets_details(body), "acme_directory", texts::needed_for_other_settings_acme());
+        return;
     };
     let Some(directory) = invalid.take("acme_directory", url(&directory, &["https://"])) else { return };
     let contact = optional(body.acme_contact.as_deref(), before.contact.as_deref());
     let contact = contact.and_then(|text| invalid.take("acme_contact", mail_address(&text)));
     let root = optional(body.acme_root.as_deref(), before.root.as_deref());
+
     let is_same_ca = before.directory == directory;
     let former_id = before.external_account.as_ref().map(|account| account.id.clone());
     let kept_account = if is_same_ca { before.external_account } else { None };
@@ -48,6 +38,7 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
     let is_same_customer = external_account.as_ref().map(|account| &account.id) == former_id.as_ref();
     let account =
         if is_same_ca && is_same_customer && before.contact == contact { before.account } else { None };
+
     let dns = dns_updates(before.dns, body, invalid);
 
     let mut names = before.names;
@@ -75,13 +66,29 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
         None if !is_same_order => before.wildcard.and(order),
         None => before.wildcard,
     };
+
     let has_server = dns.is_some() || body.acme_dns_server.as_ref().is_some_and(|server| !server.is_empty());
     invalid.check(
         wildcard.is_none() || has_server,
         "acme_dns_server",
         texts::needed_for_wildcard_certificate_by(),
     );
+
     settings.acme = Some(Acme { directory, contact, root, account, external_account, dns, names, wildcard });
+}
+
+/// Whether the request sets any ACME setting other than the directory.
+fn sets_details(body: &AppSettingsChange) -> bool {
+    let fields = [
+        &body.acme_contact,
+        &body.acme_root,
+        &body.acme_eab_id,
+        &body.acme_eab_key,
+        &body.acme_dns_server,
+        &body.acme_dns_key,
+    ];
+    let mut values = fields.into_iter().flatten().chain(body.acme_names.values());
+    values.any(|value| !value.is_empty()) || body.acme_wildcard == Some(true)
 }
 
 fn external_account(
@@ -123,9 +130,12 @@ fn dns_updates(
         Some(text) => tsig_key(text).ok_or_else(texts::output_tsig_keygen_or_hmac),
         None => before.map(|updates| updates.key).ok_or_else(texts::needed_with_dns_server),
     };
-    let ((host, port), key) =
-        invalid.take("acme_dns_server", server).zip(invalid.take("acme_dns_key", key))?;
-    Some(DnsUpdates { host, port, key })
+
+    // Report both fields before giving up on either.
+    let server = invalid.take("acme_dns_server", server);
+    let key = invalid.take("acme_dns_key", key);
+    let (host, port) = server?;
+    Some(DnsUpdates { host, port, key: key? })
 }
 
 fn dns_server(text: &str) -> Option<(String, u16)> {

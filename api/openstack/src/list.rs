@@ -86,7 +86,7 @@ impl Query {
         let is_reverse = self.flag("page_reverse")?.unwrap_or_default();
 
         let is_newest_first = matches!(service, Service::Compute | Service::Image | Service::Volume);
-        let direction = |text: Option<&str>| match text {
+        let descends = |direction: Option<&str>| match direction {
             Some("desc") => Ok(true),
             Some("asc") => Ok(false),
             None => Ok(is_newest_first),
@@ -96,20 +96,24 @@ impl Query {
         let keys = self.take_all("sort_key");
         let directions = self.take_all("sort_dir");
         let mut order = Vec::new();
-        for (at, key) in keys.into_iter().enumerate() {
-            order.push((key, direction(directions.get(at).or(directions.first()).map(String::as_str))?));
+        for (index, key) in keys.into_iter().enumerate() {
+            let direction = directions.get(index).or(directions.first());
+            order.push(SortKey { key, is_descending: descends(direction.map(String::as_str))? });
         }
 
         for item in self.take("sort").iter().flat_map(|text| text.split(',')) {
-            let (key, given) = item.split_once(':').map_or((item, None), |(key, given)| (key, Some(given)));
-            order.push((key.trim().to_owned(), direction(given)?));
+            let (key, direction) = match item.split_once(':') {
+                Some((key, direction)) => (key, Some(direction)),
+                None => (item, None),
+            };
+            order.push(SortKey { key: key.trim().to_owned(), is_descending: descends(direction)? });
         }
 
-        if let Some((key, _)) = order.iter().find(|(key, _)| !sortable.contains(&key.as_str())) {
-            return Err(invalid("sort_key", key, &format!("one of {}", sortable.join(", "))));
+        if let Some(unknown) = order.iter().find(|sort| !sortable.contains(&sort.key.as_str())) {
+            return Err(invalid("sort_key", &unknown.key, &format!("one of {}", sortable.join(", "))));
         }
 
-        let is_descending = direction(directions.first().map(String::as_str))?;
+        let is_descending = descends(directions.first().map(String::as_str))?;
         Ok(Page { limit, marker, offset, is_reverse, order, is_descending })
     }
 
@@ -126,9 +130,11 @@ impl Query {
         }
 
         for key in ["tags", "tags-any", "not-tags", "not-tags-any"] {
-            let Some(text) = Some(self.take_all(key).join(",")).filter(|text| !text.is_empty()) else {
+            let text = self.take_all(key).join(",");
+            if text.is_empty() {
                 continue;
-            };
+            }
+
             views.retain(|view| {
                 let mut tags = text.split(',');
                 let has = |tag| equals(&view["tags"], tag);
@@ -156,14 +162,18 @@ fn compare(left: &Value, right: &Value) -> Ordering {
     key(left).cmp(&key(right))
 }
 
+struct SortKey {
+    key: String,
+    is_descending: bool,
+}
+
 /// The paging and sort order of a list request.
 pub(super) struct Page {
     limit: Option<usize>,
     marker: Option<String>,
     offset: usize,
     is_reverse: bool,
-    /// Each sort key, and whether it is descending.
-    order: Vec<(String, bool)>,
+    order: Vec<SortKey>,
     /// Whether items that tie on all sort keys are listed in the reverse of their input order.
     is_descending: bool,
 }
@@ -188,7 +198,7 @@ impl Page {
             items.reverse();
         }
 
-        for (key, is_descending) in self.order.iter().rev() {
+        for SortKey { key, is_descending } in self.order.iter().rev() {
             let mut keyed: Vec<_> = items.into_iter().map(|item| (field(&item, key), item)).collect();
             keyed.sort_by(|(a, _), (b, _)| if *is_descending { compare(b, a) } else { compare(a, b) });
             items = keyed.into_iter().map(|(_, item)| item).collect();
@@ -201,10 +211,9 @@ impl Page {
         let mut start = self.offset;
         if let Some(marker) = &self.marker {
             let status = if os.service == Service::Volume { 404 } else { 400 };
-            let at = items.iter().position(|item| equals(&field(item, "id"), marker));
-            start = start.saturating_add(
-                1 + at.ok_or_else(|| Fault::not_found("Marker", marker).with_status(status))?,
-            );
+            let position = items.iter().position(|item| equals(&field(item, "id"), marker));
+            let position = position.ok_or_else(|| Fault::not_found("Marker", marker).with_status(status))?;
+            start = start.saturating_add(position + 1);
         }
 
         let mut items: Vec<T> =

@@ -166,9 +166,8 @@ impl Os {
         match id.parse::<ProjectId>().ok() {
             Some(project) if project == self.project => Ok(project),
             _ if !self.is_admin() => Err(Fault::forbidden("Only administrators may name another project.")),
-            project => project
-                .filter(|project| self.state.tenancy.projects.contains_key(project))
-                .ok_or_else(|| Fault::not_found("Project", id).with_status(400)),
+            Some(project) if self.state.tenancy.projects.contains_key(&project) => Ok(project),
+            Some(_) | None => Err(Fault::not_found("Project", id).with_status(400)),
         }
     }
 

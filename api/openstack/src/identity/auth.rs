@@ -117,7 +117,8 @@ pub(super) async fn issue(Shared(cloud): Shared<Cloud>, request: Request) -> Rep
     let has_role =
         |scope| Scoped { scope, ..login.scoped }.identity(login.user, &state, cluster.now()).is_ok();
     let scope = match auth.scope {
-        None => Some(login.scoped.scope).filter(|scope| has_role(*scope)).unwrap_or(TokenScope::None),
+        None if has_role(login.scoped.scope) => login.scoped.scope,
+        None => TokenScope::None,
         Some(requested) => requested.resolve(&state, has_role)?,
     };
 

@@ -101,7 +101,8 @@ fn fields_of(os: &Os, entry: &Entry) -> Value {
 }
 
 impl Collection {
-    fn own(self, os: &Os) -> Vec<Value> {
+    /// The views of the platform's own, immutable objects.
+    fn built_in_views(self, os: &Os) -> Vec<Value> {
         match self.kind {
             EntryKind::Domain => vec![domains::default_view(&os.state)],
             EntryKind::Region => {
@@ -150,7 +151,7 @@ impl Collection {
 
         let sees_entries = self.kind == EntryKind::Region || os.allowed(Action::UserRead, Scope::City);
         let entries = os.state.entries(self.kind).filter(|(id, _)| sees_entries && keep(id));
-        let own = self.own(os).into_iter().filter(|view| view["id"].as_str().is_some_and(&keep));
+        let own = self.built_in_views(os).into_iter().filter(|view| view["id"].as_str().is_some_and(&keep));
         let own = own.map(|view| self.completed(os, view));
         Ok(own.chain(entries.map(|(id, entry)| self.view(os, id, entry))).collect())
     }
@@ -159,12 +160,12 @@ impl Collection {
         os.list(self.plural, query, self.views(os, keep)?, self.filters)
     }
 
-    fn one(self, os: &Os, id: &str) -> Result<Value> {
+    fn view_by_id(self, os: &Os, id: &str) -> Result<Value> {
         self.views(os, |other| other == id)?.pop().ok_or_else(|| Fault::not_found(self.kind.word(), id))
     }
 
     fn show(self, os: &Os, id: &str, query: Query) -> Reply {
-        let view = self.one(os, id)?;
+        let view = self.view_by_id(os, id)?;
         finish_lookup(query, &view)?;
         ok(&json!({ (self.kind.word()): view }))
     }
@@ -172,7 +173,7 @@ impl Collection {
     /// Finds a mutable entry, without checking the caller's permission.
     pub(super) fn find<'a>(self, os: &'a Os, id: &str) -> Result<&'a Entry> {
         let word = self.kind.word();
-        if self.own(os).iter().any(|view| view["id"] == id) {
+        if self.built_in_views(os).iter().any(|view| view["id"] == id) {
             return Err(Fault::forbidden(format!(
                 "The {word} {id} is the platform's own, and is immutable."
             )));
@@ -196,7 +197,9 @@ impl Collection {
         });
 
         for (key, value) in fields.iter().filter(|(key, _)| !matches!(key.as_str(), "blob" | "url")) {
-            value.as_str().map_or(Ok(()), |text| input::check_length(key, text))?;
+            if let Some(text) = value.as_str() {
+                input::check_length(key, text)?;
+            }
         }
 
         Ok(fields)
@@ -244,7 +247,7 @@ impl Collection {
         entry(os)?;
 
         if let Some(region) = given.get("region").and_then(Value::as_str)
-            && REGIONS.one(os, region).is_err()
+            && REGIONS.view_by_id(os, region).is_err()
         {
             let key = EntryKind::Region.key(region);
             let new = Entry::Region(Region { description: Some(String::new()), parent_region_id: None });
@@ -252,7 +255,7 @@ impl Collection {
         }
 
         store(os, &self.kind.key(id), entry).await?;
-        Ok(json!({ (self.kind.word()): self.one(os, id)? }))
+        Ok(json!({ (self.kind.word()): self.view_by_id(os, id)? }))
     }
 
     async fn create(self, mut os: Os, id: Option<String>, body: Envelope) -> Reply {
@@ -263,7 +266,7 @@ impl Collection {
         let chosen =
             if self.kind == EntryKind::Region { given.get("id").and_then(Value::as_str) } else { None };
         let id = id.or(chosen.map(str::to_owned)).unwrap_or_else(|| hex(Uuid::now_v7()));
-        let base = |os: &Os| match self.one(os, &id) {
+        let base = |os: &Os| match self.view_by_id(os, &id) {
             Ok(_) => Err(Fault::conflict(format!("{} exists.", self.kind.key(&id)))),
             Err(_) => Ok(self.defaults()),
         };
@@ -273,10 +276,8 @@ impl Collection {
     async fn update(self, mut os: Os, id: String, body: Envelope) -> Reply {
         os.may(Action::UserManage, Scope::City)?;
         let given = self.given(body)?;
-        let written = self
-            .write(&mut os, &id, &given, |os| self.find(os, &id).map(|entry| fields_of(os, entry)))
-            .await?;
-        ok(&written)
+        let base = |os: &Os| self.find(os, &id).map(|entry| fields_of(os, entry));
+        ok(&self.write(&mut os, &id, &given, base).await?)
     }
 
     async fn delete(self, mut os: Os, id: String) -> Reply {

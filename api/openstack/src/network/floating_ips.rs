@@ -39,8 +39,10 @@ impl Body {
         let fixed = given(self.fixed_ip_address.as_deref()).map(str::parse::<Ipv4Addr>).transpose();
         let fixed = fixed.map_err(|_| Fault::bad_request("'fixed_ip_address' is not an IPv4 address."))?;
         let Some(id) = given(self.port_id.as_ref().and_then(Option::as_deref)) else {
-            return fixed
-                .map_or(Ok(None), |_| Err(Fault::bad_request("'fixed_ip_address' needs 'port_id'.")));
+            if fixed.is_some() {
+                return Err(Fault::bad_request("'fixed_ip_address' needs 'port_id'."));
+            }
+            return Ok(None);
         };
 
         let (resource, port) = os.resource::<Port>("Port", id)?;
@@ -51,10 +53,10 @@ impl Body {
 
         let router = os.state.router_of(port.network).filter(|(_, router)| has_gateway_in(router, external));
         let subnets = router.map(|(_, router)| os.state.connected_subnets(router)).unwrap_or_default();
-        if !subnets
+        let is_connected = subnets
             .iter()
-            .any(|(_, subnet)| subnet.network == port.network && subnet.range.contains(target.into()))
-        {
+            .any(|(_, subnet)| subnet.network == port.network && subnet.range.contains(target.into()));
+        if !is_connected {
             let why = format!("No router connects the subnet of port {id} to external network {external}.");
             return Err(Fault::new(404, why).of_type("ExternalGatewayForFloatingIPNotFound"));
         }
@@ -97,15 +99,13 @@ impl Collection for FloatingIps {
         &["floating_ip_address", "floating_network_id", "port_id", "fixed_ip_address", "router_id", "status"];
 
     fn views(os: &Os, _: &mut Query, _: &[ProjectId]) -> Result<Vec<Value>> {
-        Ok(os
-            .resources::<FloatingIp>()
-            .map(|(resource, floating)| floating_view(os, resource, floating))
-            .collect())
+        let all = os.resources::<FloatingIp>();
+        Ok(all.map(|(resource, floating)| floating_view(os, resource, floating)).collect())
     }
 
     fn view(os: &Os, id: &str) -> Result<Value> {
-        os.resource::<FloatingIp>("Floating IP", id)
-            .map(|(resource, floating)| floating_view(os, resource, floating))
+        let (resource, floating) = os.resource::<FloatingIp>("Floating IP", id)?;
+        Ok(floating_view(os, resource, floating))
     }
 
     async fn create(os: &mut Os, body: Value) -> Result<String> {

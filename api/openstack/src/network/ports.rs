@@ -83,14 +83,16 @@ impl FixedIp {
         let address = given(self.ip_address.as_deref()).map(str::parse::<IpAddr>).transpose();
         let address =
             address.map_err(|_| Fault::bad_request("Invalid input for fixed_ips: not an IP address."))?;
+
+        if let Some((_, spec)) = subnet
+            && (spec.network != network || address.is_some_and(|address| !spec.range.contains(address)))
+        {
+            return Err(Fault::bad_request(
+                "A fixed IP's subnet is in another network, or does not have its address.",
+            ));
+        }
+
         match (subnet, address) {
-            (Some((_, subnet)), _)
-                if subnet.network != network || address.is_some_and(|at| !subnet.range.contains(at)) =>
-            {
-                Err(Fault::bad_request(
-                    "A fixed IP's subnet is in another network, or does not have its address.",
-                ))
-            }
             (_, Some(address)) => Ok(address.to_string()),
             (Some((subnet, _)), None) => Ok(subnet.id.to_string()),
             (None, None) => Err(Fault::bad_request("A fixed IP needs 'subnet_id' or 'ip_address'.")),
@@ -98,11 +100,21 @@ impl FixedIp {
     }
 }
 
+impl Pair {
+    /// Converts an `allowed_address_pairs` entry to its `/v1` form, which omits the port's own MAC.
+    fn for_v1(&self, port_mac: &Value) -> String {
+        match given(self.mac_address.as_deref()) {
+            Some(mac) if *port_mac != mac => format!("{}={mac}", self.ip_address),
+            _ => self.ip_address.clone(),
+        }
+    }
+}
+
 impl Body {
-    /// Builds the port's settings for `/v1`. `now` is the port's current Neutron view, or null for a new port.
-    fn settings(&self, os: &Os, network: ResourceId, now: &Value) -> Result<Value> {
+    /// Builds the port's settings for `/v1`. `current` is the port's current Neutron view, or null for a new port.
+    fn settings(&self, os: &Os, network: ResourceId, current: &Value) -> Result<Value> {
         let differs = |field: &str, text: &Option<String>| {
-            text.as_deref().is_some_and(|text| text != now[field].as_str().unwrap_or_default())
+            text.as_deref().is_some_and(|text| text != current[field].as_str().unwrap_or_default())
         };
         if differs("device_id", &self.device_id) || differs("device_owner", &self.device_owner) {
             let how = "Attach the port with: openstack server add port SERVER PORT";
@@ -117,22 +129,24 @@ impl Body {
             ("binding:host_id", is_set(&self.host_id)),
             ("binding:profile", is_set(&self.profile)),
             ("extra_dhcp_opts", is_set(&self.extra_dhcp_opts)),
-            ("mac_address", !now.is_null() && differs("mac_address", &self.mac_address)),
+            ("mac_address", !current.is_null() && differs("mac_address", &self.mac_address)),
         ])?;
 
-        let pair =
-            |pair: &Pair| match given(pair.mac_address.as_deref()).filter(|mac| now["mac_address"] != *mac) {
-                Some(mac) => format!("{}={mac}", pair.ip_address),
-                None => pair.ip_address.clone(),
-            };
+        let fixed_ips = match &self.fixed_ips {
+            Some(all) => {
+                Some(all.iter().map(|fixed_ip| fixed_ip.for_v1(os, network)).collect::<Result<Vec<_>>>()?)
+            }
+            None => None,
+        };
+        let pairs = self.allowed_address_pairs.as_ref();
+        let pairs: Option<Vec<String>> =
+            pairs.map(|all| all.iter().map(|pair| pair.for_v1(&current["mac_address"])).collect());
 
-        let fixed_ips =
-            self.fixed_ips.as_ref().map(|all| all.iter().map(|fixed_ip| fixed_ip.for_v1(os, network)));
         Ok(json!({
             "enabled": self.admin_state_up,
             "port_security": self.port_security_enabled,
-            "fixed_ips": fixed_ips.map(Iterator::collect::<Result<Vec<_>>>).transpose()?,
-            "address_pairs": self.allowed_address_pairs.as_ref().map(|all| all.iter().map(pair).collect::<Vec<_>>()),
+            "fixed_ips": fixed_ips,
+            "address_pairs": pairs,
         }))
     }
 
@@ -142,7 +156,8 @@ impl Body {
             self.allowed_address_pairs.as_ref()?.iter().filter(|pair| pair.ip_address.contains('/'));
         let single = written.filter_map(|pair| pair.ip_address.parse::<IpRange>().ok()?.single());
         let text = single.map(|address| address.to_string()).collect::<Vec<_>>().join(" ");
-        Some((PAIRS_WITH_PREFIX.into(), Some(text).filter(|text| !text.is_empty())))
+        let value = if text.is_empty() { None } else { Some(text) };
+        Some((PAIRS_WITH_PREFIX.into(), value))
     }
 
     async fn groups(&self, os: &mut Os) -> Result<Option<Vec<String>>> {
@@ -244,28 +259,28 @@ fn interface_views(os: &Os) -> impl Iterator<Item = Value> {
     })
 }
 
-fn is_interface(id: &str) -> Fault {
+fn interface_is_read_only(id: &str) -> Fault {
     let how = "Remove it with: openstack router remove port ROUTER PORT";
     Fault::conflict(format!("Port {id} is a router's interface, and cannot be changed. {how}"))
         .of_type("ServicePortInUse")
 }
 
 /// Handles an update of a router interface's port. Such a port is read-only, so only an update that changes nothing succeeds.
-fn update_interface(os: &Os, id: &str, now: &Value, body: &Value) -> Result<()> {
-    let (router, _) = os.resource::<Router>("Port", now["device_id"].as_str().unwrap_or_default())?;
+fn update_interface(os: &Os, id: &str, current: &Value, body: &Value) -> Result<()> {
+    let (router, _) = os.resource::<Router>("Port", current["device_id"].as_str().unwrap_or_default())?;
     may_manage(os, router.project.unwrap_or_default())?;
 
     let is_same = |field: &String, value: &Value| match (field.as_str(), value.as_array().map(Vec::as_slice))
     {
         ("fixed_ips", Some([Value::Object(only)])) => {
-            only.iter().all(|(key, value)| now[field][0][key] == *value)
+            only.iter().all(|(key, value)| current[field][0][key] == *value)
         }
-        _ => now[field] == *value,
+        _ => current[field] == *value,
     };
 
     let changes_nothing =
         body.as_object().is_some_and(|body| body.iter().all(|(key, value)| is_same(key, value)));
-    if changes_nothing { Ok(()) } else { Err(is_interface(id)) }
+    if changes_nothing { Ok(()) } else { Err(interface_is_read_only(id)) }
 }
 
 /// Whether a port has an address that matches a filter such as `ip_address=10.0.0.5`.
@@ -311,7 +326,10 @@ impl Collection for Ports {
 
         // `fixed_ips` filters with the same key are combined with OR, and those with different keys with AND.
         let filters = query.take_all("fixed_ips");
-        filters.iter().try_for_each(|filter| has_fixed_ip(&Value::Null, filter).map(drop))?;
+        for filter in &filters {
+            // Refuse a malformed filter, even if there is no port to apply it to.
+            has_fixed_ip(&Value::Null, filter)?;
+        }
 
         for key in ["ip_address=", "ip_address_substr=", "subnet_id="] {
             let same: Vec<_> = filters.iter().filter(|filter| filter.starts_with(key)).collect();
@@ -353,9 +371,9 @@ impl Collection for Ports {
     }
 
     async fn update(os: &mut Os, id: &str, body: Value) -> Result<()> {
-        let now = Self::view(os, id)?;
+        let current = Self::view(os, id)?;
         let Ok((resource, port)) = os.resource::<Port>("Port", id) else {
-            return update_interface(os, id, &now, &body);
+            return update_interface(os, id, &current, &body);
         };
 
         let (mut common, body) = Common::split::<Body>(Self::KEY, body)?;
@@ -365,7 +383,7 @@ impl Collection for Ports {
         }
 
         let route = path(Kind::Port, resource.id);
-        let settings = body.settings(os, port.network, &now)?;
+        let settings = body.settings(os, port.network, &current)?;
         let annotations = common.changes()?;
         let groups = body.groups(os).await?;
         let request = |os: &Os| {
@@ -384,7 +402,7 @@ impl Collection for Ports {
     async fn delete(os: &mut Os, id: &str) -> Result<()> {
         if Self::view(os, id)?["device_owner"] == ROUTER_INTERFACE {
             may_manage(os, os.project)?;
-            return Err(is_interface(id));
+            return Err(interface_is_read_only(id));
         }
 
         let (resource, _) = os.resource::<Port>("Port", id)?;

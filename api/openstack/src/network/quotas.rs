@@ -2,7 +2,8 @@
 
 use axum::{Router, http::StatusCode, routing::get};
 use scp_api_core::authorize::{Action, Scope};
-use scp_model::{Kind, ProjectId};
+use scp_model::{Kind, ProjectId, network::spec::SecurityGroup};
+use scp_state::resources::rules::all_rules;
 use serde_json::{Map, Value, json};
 
 use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, empty, hex, ok};
@@ -67,11 +68,8 @@ async fn details(os: Os, Id(id): Id) -> Reply {
     let mut quota: Map<_, _> =
         KINDS.iter().map(|(name, kind)| ((*name).to_owned(), of_kind(*kind))).collect();
 
-    let groups = os
-        .resources::<scp_model::network::spec::SecurityGroup>()
-        .filter(|(resource, _)| resource.project == Some(project));
-    let rules = groups
-        .map(|(resource, group)| scp_state::resources::rules::all_rules(resource.id, group).len() as u64);
+    let groups = os.resources::<SecurityGroup>().filter(|(resource, _)| resource.project == Some(project));
+    let rules = groups.map(|(resource, group)| all_rules(resource.id, group).len() as u64);
     quota.insert(RULES.into(), detail(json!(-1), rules.sum()));
     ok(&json!({ "quota": quota }))
 }
@@ -79,8 +77,8 @@ async fn details(os: Os, Id(id): Id) -> Reply {
 async fn set(os: &mut Os, project: ProjectId, limits: Vec<(Kind, u64)>) -> Result<()> {
     os.may(Action::ProjectManage, Scope::City)?;
     for (kind, limit) in limits {
-        os.run(V1::put(format!("/v1/projects/{project}/quota/{}", kind.word()), &json!({ "limit": limit })))
-            .await?;
+        let route = format!("/v1/projects/{project}/quota/{}", kind.word());
+        os.run(V1::put(route, &json!({ "limit": limit }))).await?;
     }
     Ok(())
 }
@@ -88,12 +86,17 @@ async fn set(os: &mut Os, project: ProjectId, limits: Vec<(Kind, u64)>) -> Resul
 async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let project = os.project_or_own(Some(&id))?;
     let mut body: Map<String, Value> = body.open("quota")?;
-    let [force, check_limit] =
-        ["force", "check_limit"].map(|key| body.remove(key).and_then(|value| value.as_bool()));
+    let force = body.remove("force").and_then(|value| value.as_bool());
+    let check_limit = body.remove("check_limit").and_then(|value| value.as_bool());
     let checks_usage = force == Some(false) || check_limit == Some(true);
 
     let mut limits = Vec::new();
-    for (name, value) in body.into_iter().filter(|(name, value)| !(name == RULES && *value == -1)) {
+    for (name, value) in body {
+        // Rules have no limit for a project, so -1 (unlimited) changes nothing.
+        if name == RULES && value == -1 {
+            continue;
+        }
+
         let kind = KINDS.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind);
         let kind = kind.ok_or_else(|| Fault::unsupported("A quota for one of these resources"))?;
         let limit = value.as_u64().or_else(|| value.as_str()?.parse().ok());

@@ -59,19 +59,20 @@ impl Body {
             ("external_fixed_ips", gateway.is_some_and(|gateway| is_set(&gateway.external_fixed_ips))),
         ])?;
 
-        let network = gateway.and_then(|gateway| given(gateway.network_id.as_deref()));
-        let network =
-            network.map(|id| external_network(os, id).map(|network| network.id.to_string())).transpose()?;
+        let network = match gateway.and_then(|gateway| given(gateway.network_id.as_deref())) {
+            Some(id) => Some(external_network(os, id)?.id.to_string()),
+            None => None,
+        };
         let snat = gateway.and_then(|gateway| gateway.enable_snat);
         if network.is_none() && snat.is_some() {
             return Err(Fault::bad_request("'external_gateway_info' needs 'network_id'."));
         }
 
-        let is_named = self.external_gateway_info.is_some();
-        let has_way_out = is_named.then_some(network.is_some() && snat != Some(false));
+        let sets_gateway = self.external_gateway_info.is_some();
+        let has_way_out = sets_gateway.then_some(network.is_some() && snat != Some(false));
         let settings = json!({
             "enabled": self.admin_state_up,
-            "external_network": is_named.then(|| network.unwrap_or_default()),
+            "external_network": sets_gateway.then(|| network.unwrap_or_default()),
             "routes": route_texts(self.routes.as_deref())?,
         });
         Ok((settings, has_way_out))
@@ -102,26 +103,26 @@ fn router_view(os: &Os, resource: &Resource, router: &Router) -> Value {
 
 /// Refuses to disconnect subnets while a floating IP leads into one of them.
 fn check_no_floating_ip(state: &State, subnets: &[(ResourceId, &Subnet)], error_type: &str) -> Result<()> {
-    let leads_there = |floating: &FloatingIp| {
-        let port = state.spec_of::<Port>(floating.port?)?;
-        let target = floating.target(port)?.into();
-        subnets.iter().find(|(_, subnet)| subnet.network == port.network && subnet.range.contains(target))?;
-        floating.address
-    };
-
-    match state.each::<FloatingIp>().find_map(|(_, floating)| leads_there(floating)) {
-        Some(address) => {
+    for (_, floating) in state.each::<FloatingIp>() {
+        if let Some(address) = floating.address
+            && let Some(port) = floating.port.and_then(|id| state.spec_of::<Port>(id))
+            && let Some(target) = floating.target(port)
+            && subnets
+                .iter()
+                .any(|(_, subnet)| subnet.network == port.network && subnet.range.contains(target.into()))
+        {
             let message = format!("Floating IP {address} needs this connection. Disassociate it first.");
-            Err(Fault::conflict(message).of_type(error_type))
+            return Err(Fault::conflict(message).of_type(error_type));
         }
-        None => Ok(()),
     }
+    Ok(())
 }
 
 /// A router that the caller may change.
 fn managed<'a>(os: &'a Os, id: &str) -> Result<(&'a Resource, &'a Router)> {
     let (resource, router) = os.resource::<Router>("Router", id)?;
-    may_manage(os, resource.project.unwrap_or_default()).map(|()| (resource, router))
+    may_manage(os, resource.project.unwrap_or_default())?;
+    Ok((resource, router))
 }
 
 impl Collection for Routers {
@@ -202,11 +203,10 @@ fn subnet_of_port(os: &Os, id: &str) -> Result<(ResourceId, ResourceId)> {
     }
 
     let mut subnets = os.state.subnets_by_id(port.network);
-    match (
-        subnets.find(|(_, subnet)| port.addresses.iter().any(|at| subnet.range.contains(*at))),
-        port.addresses.len(),
-    ) {
-        (Some((subnet, _)), 1) => Ok((subnet, resource.id)),
+    let found =
+        subnets.find(|(_, subnet)| port.addresses.iter().any(|address| subnet.range.contains(*address)));
+    match found {
+        Some((subnet, _)) if port.addresses.len() == 1 => Ok((subnet, resource.id)),
         _ => Err(Fault::bad_request("A router's port needs exactly one fixed IP.")),
     }
 }
@@ -220,7 +220,8 @@ async fn add_interface(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
             (subnet.id, None)
         }
         (None, Some(port)) => {
-            subnet_of_port(&os, port).map(|(subnet, port)| (subnet, Some(port.to_string())))?
+            let (subnet, port) = subnet_of_port(&os, port)?;
+            (subnet, Some(port.to_string()))
         }
         _ => return Err(Fault::bad_request("Specify either 'subnet_id' or 'port_id'.")),
     };
@@ -283,10 +284,9 @@ async fn remove_routes(os: Os, Id(id): Id, body: Envelope) -> Reply {
 }
 
 async fn change_routes(mut os: Os, id: &str, removed: &[Route], added: &[Route]) -> Reply {
-    let [removed, added] =
-        [removed, added].map(|routes| routes.iter().map(Route::parsed).collect::<Result<Vec<_>>>());
-    let removed = removed?;
-    let added = added?;
+    let removed = removed.iter().map(Route::parsed).collect::<Result<Vec<_>>>()?;
+    let added = added.iter().map(Route::parsed).collect::<Result<Vec<_>>>()?;
+
     let request = |os: &Os| {
         let (resource, router) = managed(os, id)?;
         let kept = router.options.routes.iter().filter(|route| !removed.contains(route));

@@ -118,10 +118,15 @@ pub(super) fn status(os: &Os, resource: &Resource, volume: &Volume) -> &'static 
 
 fn must_be(os: &Os, resource: &Resource, volume: &Volume, wanted: &[&str]) -> Result<()> {
     let status = status(os, resource, volume);
-    let why = || {
-        format!("Invalid volume: volume {} is {status}, and has to be {}.", resource.id, wanted.join(" or "))
-    };
-    if wanted.contains(&status) { Ok(()) } else { Err(Fault::bad_request(why())) }
+    if wanted.contains(&status) {
+        return Ok(());
+    }
+
+    let wanted = wanted.join(" or ");
+    Err(Fault::bad_request(format!(
+        "Invalid volume: volume {} is {status}, and has to be {wanted}.",
+        resource.id
+    )))
 }
 
 /// Returns the volume's device name in a Linux guest. The root disk is `vda` and the cloud-init seed is
@@ -150,7 +155,7 @@ fn inherited(state: &State, source: Subject, mut change: AnnotationChange) -> An
 }
 
 fn or_null(text: &str) -> Option<&str> {
-    Some(text).filter(|text| !text.is_empty())
+    if text.is_empty() { None } else { Some(text) }
 }
 
 /// The fields of the response to a creation or an update.
@@ -310,8 +315,12 @@ pub(super) async fn delete(mut os: Os, Id(id): Id, mut query: Query) -> Reply {
     query.finish()?;
 
     let (resource, volume) = find_own(&os, &id)?;
-    let deletable = ["available", "error", "creating", "attaching"];
-    must_be(&os, resource, volume, if is_forced { &deletable } else { &deletable[..3] })?;
+    let deletable: &[&str] = if is_forced {
+        &["available", "error", "creating", "attaching"]
+    } else {
+        &["available", "error", "creating"]
+    };
+    must_be(&os, resource, volume, deletable)?;
 
     let mut images: Vec<ImageId> = snapshots::of_volume(&os, resource.id).collect();
     if !images.is_empty() && !cascades {

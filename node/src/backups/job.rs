@@ -64,14 +64,11 @@ impl Work {
             return vec![Self::Index];
         }
 
+        let is_damaged = repository.is_some_and(|repository| repository.status.damage.is_some());
         let tasks = state.backup_tasks_due(key, now).into_iter().map(|task| match task {
             RepositoryTask::Index => Self::Index,
             RepositoryTask::ExtendLocks => Self::ExtendLocks,
-            RepositoryTask::Check
-                if repository.is_some_and(|repository| repository.status.damage.is_some()) =>
-            {
-                Self::Repair
-            }
+            RepositoryTask::Check if is_damaged => Self::Repair,
             RepositoryTask::Check => Self::Check,
             RepositoryTask::Prune => Self::Prune,
             RepositoryTask::Remove => Self::Remove,
@@ -169,12 +166,12 @@ impl Backups {
     pub fn progress(&self, target: &Name) -> Vec<BackupProgress> {
         let activities = lock(&self.activities.0);
         let own = activities.iter().filter(|((key, _), _)| key.target == *target);
-        let progress = own.map(|(_, progress)| {
-            let done_bytes = match progress.total_bytes {
-                0 => progress.started.elapsed().as_secs(),
-                _ => progress.read_bytes.load(Ordering::Relaxed),
+        let progress = own.map(|(_, activity)| {
+            let done_bytes = match activity.total_bytes {
+                0 => activity.started.elapsed().as_secs(),
+                _ => activity.read_bytes.load(Ordering::Relaxed),
             };
-            BackupProgress { item: progress.item, done_bytes, total_bytes: progress.total_bytes }
+            BackupProgress { item: activity.item, done_bytes, total_bytes: activity.total_bytes }
         });
         progress.collect()
     }
@@ -253,9 +250,10 @@ impl Job {
 
     async fn open_in(&self, directory: Option<KeyDirectory>) -> Result<OpenRepository> {
         self.confirm_target(PROBE_AGE_MAX).await?;
-        let open = match self.sends() {
-            true => self.backups.open_to_send(&self.key, directory).boxed().await?,
-            false => self.backups.open(&self.key, directory).boxed().await?,
+        let open = if self.sends() {
+            self.backups.open_to_send(&self.key, directory).boxed().await?
+        } else {
+            self.backups.open(&self.key, directory).boxed().await?
         };
 
         if let Remote::Bucket(bucket) = &open.connection.remote
@@ -302,12 +300,12 @@ impl Job {
     /// until its repositories are removed.
     pub(super) fn has_key(&self) -> bool {
         let state = self.backups.state();
-        self.key.project.is_none_or(|project| state.keys.projects.contains_key(&project))
-            || state
-                .backups
-                .repositories
-                .get(&self.key)
-                .is_some_and(|repository| repository.status.sealed_password.is_some())
+        if self.key.project.is_none_or(|project| state.keys.projects.contains_key(&project)) {
+            return true;
+        }
+
+        let repository = state.backups.repositories.get(&self.key);
+        repository.is_some_and(|repository| repository.status.sealed_password.is_some())
     }
 
     /// Logs a failure, and returns its text for the state.

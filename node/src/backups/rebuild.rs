@@ -30,8 +30,8 @@ const DISCOVERY_BACKUPS_MAX: usize = 10;
 /// Derives the label that identifies a recovery key in a target. This is a stored format. It is a hash,
 /// because with the public key itself, the target's owner could forge a backup that the recovery code opens.
 fn label_of(recovery_key: PublicKey) -> String {
-    Digest(Sha256::new_with_prefix("scp recovery label").chain_update(recovery_key.0).finalize().into())
-        .to_string()
+    let hash = Sha256::new_with_prefix("scp recovery label").chain_update(recovery_key.0).finalize();
+    Digest(hash.into()).to_string()
 }
 
 /// Stores the password of the city's repository in the target, encrypted for the recovery code in `state`. If
@@ -87,7 +87,8 @@ fn oldest_state(state: &State, target: &Target) -> Option<Timestamp> {
 /// for one recovery key, and is needed by the backups made before the next entry. A label can recur, because
 /// a rebuild can reactivate an earlier recovery code.
 fn unused_label(entries: &[Snapshot], oldest_state: Timestamp) -> Option<&str> {
-    let (past, needed) = entries.split_at(entries.iter().rposition(|entry| entry.time <= oldest_state)?);
+    let first_needed = entries.iter().rposition(|entry| entry.time <= oldest_state)?;
+    let (past, needed) = entries.split_at(first_needed);
     past.iter()
         .filter_map(|snapshot| snapshot.tag("label"))
         .find(|label| needed.iter().all(|snapshot| snapshot.tag("label") != Some(*label)))
@@ -196,11 +197,10 @@ impl Job {
             }
 
             let mut passwords = project.earlier;
-            passwords.extend(
-                project
-                    .password
-                    .map(|password| (directory_name(open.repository.name().directory()), password)),
-            );
+            if let Some(password) = project.password {
+                let directory = directory_name(open.repository.name().directory());
+                passwords.insert(directory, password);
+            }
             let lines = passwords.iter().map(|(directory, password)| format!("{password} {directory}"));
             let text = lines.collect::<Vec<_>>().join("\n");
 
@@ -253,10 +253,10 @@ impl Job {
     ) -> Result<Vec<Snapshot>> {
         let state = self.backups.state();
         let own = state.city.as_ref().map(|city| city.id);
-        let limit = |snapshot: &Snapshot| {
+        let trust_end = |snapshot: &Snapshot| {
             state.backups.lineage.trusted_until(city_of(snapshot).filter(|city| Some(*city) != own)?)
         };
-        if snapshots.iter().all(|snapshot| limit(snapshot).is_none()) {
+        if snapshots.iter().all(|snapshot| trust_end(snapshot).is_none()) {
             return Ok(snapshots);
         }
 
@@ -267,7 +267,7 @@ impl Job {
         let arrivals: BTreeMap<Digest, Timestamp> =
             files.iter().map(|file| (file.name, file.stored_at)).collect();
         snapshots.retain(|snapshot| {
-            limit(snapshot).is_none_or(|until| arrivals.get(&snapshot.id).is_some_and(|at| *at <= until))
+            trust_end(snapshot).is_none_or(|until| arrivals.get(&snapshot.id).is_some_and(|at| *at <= until))
         });
         Ok(snapshots)
     }
@@ -300,14 +300,11 @@ impl Backups {
         state: &State,
         key: &RepositoryKey,
     ) -> Result<BTreeMap<Option<KeyDirectory>, String>> {
-        let sealed = state
-            .backups
-            .repositories
-            .get(key)
-            .and_then(|repository| repository.status.sealed_password.as_ref());
+        let repository = state.backups.repositories.get(key);
+        let sealed = repository.and_then(|repository| repository.status.sealed_password.as_ref());
         let Some(sealed) = sealed else { return Ok(BTreeMap::new()) };
-        let text =
-            String::from_utf8(secrets::open(state, &self.keyring(), key_of(None), sealed.as_bytes())?)?;
+        let opened = secrets::open(state, &self.keyring(), key_of(None), sealed.as_bytes())?;
+        let text = String::from_utf8(opened)?;
 
         let lines = text.lines().map(|line| line.split_once(' ').unwrap_or((line, "")));
         Ok(lines.map(|(password, directory)| (KeyDirectory::parse(directory), password.to_owned())).collect())

@@ -81,13 +81,13 @@ impl Refusal {
 /// Returns `None` for a positive reply. An error means that the connection has failed.
 fn refusal(reply: Result<Response, Error>) -> Result<Option<Refusal>> {
     let Err(error) = reply else { return Ok(None) };
-    let Some(code) = error.status() else { return Err(flat(error)) };
+    let Some(code) = error.status() else { return Err(flatten_error(error)) };
     let text = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
     Ok(Some(Refusal { code: code.to_string(), text: format!("{:.500}", text.replace(['\r', '\n'], " ")) }))
 }
 
 /// Flattens an error, because lettre's messages already include their causes.
-fn flat(error: Error) -> anyhow::Error {
+fn flatten_error(error: Error) -> anyhow::Error {
     anyhow::Error::msg(error.to_string())
 }
 
@@ -108,11 +108,9 @@ impl Session {
     }
 
     async fn command(&mut self, line: &str) -> Result<Option<Refusal>> {
-        refusal(
-            timeout(COMMAND_TIMEOUT, self.connection.command(format!("{line}\r\n")))
-                .await
-                .with_context(texts::relay_did_not_respond_in)?,
-        )
+        let sent = self.connection.command(format!("{line}\r\n"));
+        let reply = timeout(COMMAND_TIMEOUT, sent).await.with_context(texts::relay_did_not_respond_in)?;
+        refusal(reply)
     }
 
     /// Sends a message, and returns the recipients who did not get it. After an error the session is
@@ -232,7 +230,7 @@ async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
         let address = (host.to_owned(), port);
         let connected =
             AsyncSmtpConnection::connect_tokio1(address, Some(CONNECT_TIMEOUT), &name, implicit_tls, None);
-        connected.await.map_err(flat).with_context(texts::cannot_connect_relay)
+        connected.await.map_err(flatten_error).with_context(texts::cannot_connect_relay)
     };
     let parameters = || tls(relay, host, encryption);
     let implicit_tls = if encryption == Encryption::Implicit { Some(parameters()?) } else { None };
@@ -245,13 +243,19 @@ async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
     };
     if starts_tls && let Err(error) = connection.starttls(parameters()?, &name).await {
         if encryption != Encryption::BestEffort {
-            return Err(flat(error).context(texts::cannot_start_tls_with_relay()));
+            return Err(flatten_error(error).context(texts::cannot_start_tls_with_relay()));
         }
         tracing::warn!(%error, "the mail relay offers TLS, but it fails; sending without it");
         connection = open(None).await?;
     }
 
-    let (mechanisms, credentials) = match (&relay.oauth, login_of(&url)) {
+    log_in(&mut connection, relay, &url).await?;
+    Ok(connection)
+}
+
+/// Logs in with OAuth, or with the password in the relay's URL. Does nothing if the relay has neither.
+async fn log_in(connection: &mut AsyncSmtpConnection, relay: &MailRelay, url: &Url) -> Result<()> {
+    let (mechanisms, credentials) = match (&relay.oauth, login_of(url)) {
         (Some(client), login) => {
             let token = oauth::token(client).await.with_context(texts::cannot_get_oauth_token)?;
             let mailbox = match login {
@@ -263,21 +267,26 @@ async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
         (None, Some((user, password))) if !password.is_empty() => {
             (vec![Mechanism::Plain, Mechanism::Login], Credentials::new(user, password))
         }
-        (None, _) => return Ok(connection),
+        (None, _) => return Ok(()),
     };
+
     let login = connection.auth(&mechanisms, &credentials).await.inspect_err(|_| oauth::forget_token());
-    login.map_err(flat).with_context(texts::cannot_log_in_relay)?;
-    Ok(connection)
+    login.map_err(flatten_error).with_context(texts::cannot_log_in_relay)?;
+    Ok(())
 }
 
 fn tls(relay: &MailRelay, host: &str, encryption: Encryption) -> Result<TlsParameters> {
     scp_host::install_crypto_provider();
     let mut builder = TlsParameters::builder(host.to_owned());
     if let Some(authority) = &relay.authority {
-        builder = builder.add_root_certificate(Certificate::from_pem(authority.as_bytes()).map_err(flat)?);
+        builder =
+            builder.add_root_certificate(Certificate::from_pem(authority.as_bytes()).map_err(flatten_error)?);
     }
 
-    builder.dangerous_accept_invalid_certs(encryption == Encryption::BestEffort).build().map_err(flat)
+    builder
+        .dangerous_accept_invalid_certs(encryption == Encryption::BestEffort)
+        .build()
+        .map_err(flatten_error)
 }
 
 /// The name for `EHLO`: the URL's path, or the server's host name. Relays refuse a name without a domain.

@@ -77,9 +77,9 @@ pub async fn freeze(
         let node = state.compute.vms.get(&vm).and_then(|vm| state.nodes.get(&vm.node()?));
         let node = node.filter(|node| node.is_up()).ok_or_else(|| failed("it is on no server that is up"))?;
         if node.id == proposer.me() {
-            let (near, far) = tokio::io::duplex(MESSAGE_BYTES_MAX.into());
-            tokio::spawn(hold(proposer.clone(), engines.clone(), vm, volumes.to_vec(), far));
-            return read(proposer, engines, volumes, near).await;
+            let (reader_end, holder_end) = tokio::io::duplex(MESSAGE_BYTES_MAX.into());
+            tokio::spawn(hold(proposer.clone(), engines.clone(), vm, volumes.to_vec(), holder_end));
+            return read(proposer, engines, volumes, reader_end).await;
         }
 
         let opening = wire::pack(&Opening::HoldVm { vm, volumes: volumes.to_vec() }).map_err(failed)?;
@@ -213,14 +213,17 @@ async fn hold_for_reader(
 /// Describes a volume whose writes are paused: its head's epoch, and the replicas that have every write.
 /// Returns `None` if the state lags behind the head, or names another head.
 pub(crate) fn held_volume(state: &State, me: NodeId, volume: ResourceId, hold: &Held) -> Option<HeldVolume> {
-    let status = state
-        .storage
-        .volumes
-        .get(&volume)
-        .filter(|status| status.revision >= hold.revision && status.reverting.is_none())?;
-    let head = status.head.filter(|head| (head.node, head.epoch) == (me, hold.epoch))?.epoch;
+    let status = state.storage.volumes.get(&volume)?;
+    if status.revision < hold.revision || status.reverting.is_some() {
+        return None;
+    }
+    let head = status.head?;
+    if head.node != me || head.epoch != hold.epoch {
+        return None;
+    }
+
     let sources = state.openable(status).filter(|node| status.is_current(*node) && !hold.lost.contains(node));
-    Some(HeldVolume { head, sources: sources.collect() })
+    Some(HeldVolume { head: head.epoch, sources: sources.collect() })
 }
 
 pub(crate) fn driver(engines: &Engines) -> io::Result<&Arc<Volumes>> {
@@ -255,7 +258,9 @@ async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> 
         let mut packed = vec![0; stream.read_u16().await?.min(MESSAGE_BYTES_MAX).into()];
         stream.read_exact(&mut packed).await.map(|_| packed)
     };
-    let packed = timeout(ANSWER_TIMEOUT, received).await.ok().and_then(Result::ok);
-    let packed = packed.ok_or_else(|| io::Error::other(scp_model::texts::its_server_does_not_answer()))?;
+    let Ok(Ok(packed)) = timeout(ANSWER_TIMEOUT, received).await else {
+        return Err(io::Error::other(scp_model::texts::its_server_does_not_answer()));
+    };
+
     wire::unpack::<Result<T, String>>(Lane::Forward, &packed).map_err(failed)?.map_err(failed)
 }

@@ -106,8 +106,9 @@ impl Vaults {
         let known = state.resources.get(&ResourceKey { kind: Kind::Treaty, id: treaty });
         let city = known.ok_or("it has left the treaty")?.name.clone();
         let (_, terms) = state.vault_treaty(&city, self.proposer.clock.now())?;
-        let id = terms.city;
-        let hosted = state.residency.hosted_vaults.get(&city).filter(|vault| vault.city == id).ok_or_else(|| {
+
+        let hosted = state.residency.hosted_vaults.get(&city).filter(|vault| vault.city == terms.city);
+        let hosted = hosted.ok_or_else(|| {
             format!("it has no vault for this city. Its administrator runs: scpctl backup vault host {city} --quota SIZE")
         })?;
         if hosted.node == self.proposer.me() {
@@ -141,9 +142,9 @@ impl Vaults {
     /// Sends a request to this city's vault in a partner city.
     pub async fn ask(&self, partner: &Name, request: &VaultRequest) -> Result<VaultReply, VaultError> {
         let state = self.proposer.published.state();
-        let treaty =
-            state.vault_treaty(partner, self.proposer.clock.now()).map_err(VaultError::Unreachable)?.0.id;
-        let question = CityQuestion { treaty, path: PATH.into(), headers: HeaderMap::new() };
+        let now = self.proposer.clock.now();
+        let (treaty, _) = state.vault_treaty(partner, now).map_err(VaultError::Unreachable)?;
+        let question = CityQuestion { treaty: treaty.id, path: PATH.into(), headers: HeaderMap::new() };
 
         let body = scp_codec::encode(VERSION, request).map_err(failed)?;
         let exchange = async {
@@ -163,12 +164,17 @@ impl Vaults {
 
         let reply = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await;
         let reply = reply.unwrap_or_else(|_| Err(format!("{partner} does not answer in time")));
-        reply.map_err(VaultError::Unreachable)?.map_err(|why| {
-            let why: String =
-                why.chars().filter(|c| !c.is_control()).take(scp_state::limits::MESSAGE_BYTES_MAX).collect();
+        let outcome = reply.map_err(VaultError::Unreachable)?;
+        outcome.map_err(|why| {
+            let why = printable(&why);
             failed(format!("{partner} reports: {why}"))
         })
     }
+}
+
+/// Bounds a partner's error text, and removes its control characters.
+fn printable(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(scp_state::limits::MESSAGE_BYTES_MAX).collect()
 }
 
 /// Removes the backups on this node whose retention has ended. It uses only the files, so it works without a

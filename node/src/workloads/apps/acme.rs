@@ -29,7 +29,7 @@ use crate::{
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Time within which followers apply a commit and configure their routers.
-const SPREAD: Duration = Duration::from_secs(1);
+const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// The pause after a failed order. Let's Encrypt allows five failed validations an hour for a host name. It also limits the
 /// orders of an account, which all projects share, so a name that keeps failing is tried less and less often.
 const RETRY_MS: RangeInclusive<u64> = 15 * 60_000..=6 * 3_600_000;
@@ -52,14 +52,20 @@ fn next_wildcard_order(settings: &AppSettings) -> Option<Timestamp> {
 }
 
 fn after_pause(needed_at: Timestamp, failure: Option<&(Timestamp, String)>) -> Timestamp {
-    let retry =
-        |at: Timestamp| at.plus_ms((at.since_ms(needed_at) / 4).clamp(*RETRY_MS.start(), *RETRY_MS.end()));
-    failure.map_or(needed_at, |(at, _)| retry(*at).max(needed_at))
+    let Some((failed_at, _)) = failure else { return needed_at };
+    let pause_ms = (failed_at.since_ms(needed_at) / 4).clamp(*RETRY_MS.start(), *RETRY_MS.end());
+    failed_at.plus_ms(pause_ms).max(needed_at)
+}
+
+struct DueCertificate {
+    id: ResourceId,
+    project: Option<ProjectId>,
+    host: String,
 }
 
 /// Picks the due certificate that has waited longest, so that names whose orders fail slowly do not starve
 /// the others.
-fn due(state: &State, now: Timestamp) -> Option<(ResourceId, Option<ProjectId>, String)> {
+fn due(state: &State, now: Timestamp) -> Option<DueCertificate> {
     let has_route =
         |certificate: &Certificate| state.takers_of(&certificate.host).any(|(path, _)| path.is_some());
     let ordered = state.each::<Certificate>().filter(|(resource, certificate)| {
@@ -68,7 +74,11 @@ fn due(state: &State, now: Timestamp) -> Option<(ResourceId, Option<ProjectId>, 
     let (at, resource, certificate) = ordered
         .map(|(resource, certificate)| (next_order(certificate, resource.created_at), resource, certificate))
         .min_by_key(|(at, ..)| *at)?;
-    if at <= now { Some((resource.id, resource.project, certificate.host.clone())) } else { None }
+    if at > now {
+        return None;
+    }
+
+    Some(DueCertificate { id: resource.id, project: resource.project, host: certificate.host.clone() })
 }
 
 fn is_renewal(state: &State, id: ResourceId) -> bool {
@@ -81,16 +91,13 @@ impl AcmeOrders {
     /// Updates a resource. Has no effect if the resource is gone, or `change` returns `None`.
     async fn change<T: Of>(&self, id: ResourceId, change: impl FnOnce(&T) -> Option<Spec>) -> Result<()> {
         let state = self.0.published.state();
-        let resource = state.resources.get(&ResourceKey { kind: T::KIND, id });
-        let changed = resource.and_then(|resource| {
-            Some(ChangeResource { id, basis: resource.generation, spec: change(T::of(&resource.spec)?)? })
-        });
-        let Some(changed) = changed else { return Ok(()) };
-        Ok(self
-            .0
-            .command(Actor::Leader(self.0.me()), Command::ChangeResource(Box::new(changed)))
-            .await?
-            .result?)
+        let Some(resource) = state.resources.get(&ResourceKey { kind: T::KIND, id }) else { return Ok(()) };
+        let Some(spec) = T::of(&resource.spec).and_then(change) else { return Ok(()) };
+
+        let command =
+            Command::ChangeResource(Box::new(ChangeResource { id, basis: resource.generation, spec }));
+        let answer = self.0.command(Actor::Leader(self.0.me()), command).await?;
+        Ok(answer.result?)
     }
 
     /// Changes a certificate, unless a user has meanwhile uploaded one or renamed the console.
@@ -101,8 +108,11 @@ impl AcmeOrders {
         change: impl FnOnce(&mut Certificate),
     ) -> Result<()> {
         let changed = |before: &Certificate| {
-            let mut certificate =
-                Some(before.clone()).filter(|certificate| certificate.is_acme && certificate.host == host)?;
+            if !before.is_acme || before.host != host {
+                return None;
+            }
+
+            let mut certificate = before.clone();
             change(&mut certificate);
             Some(Spec::Certificate(certificate))
         };
@@ -135,11 +145,14 @@ impl AcmeOrders {
             // Store the new account unless the settings that define it have changed meanwhile. Unrelated changes must
             // not discard it, because a CA may accept an external account binding (EAB) key only once.
             let mut settings = settings.clone();
-            let current = settings.acme.as_mut().filter(|current| {
-                current.directory == acme.directory
-                    && current.contact == acme.contact
-                    && current.external_account == acme.external_account
-            })?;
+            let current = settings.acme.as_mut()?;
+            let is_same_account = current.directory == acme.directory
+                && current.contact == acme.contact
+                && current.external_account == acme.external_account;
+            if !is_same_account {
+                return None;
+            }
+
             current.account = Some(account.credentials().to_owned());
             Some(Spec::AppSettings(settings))
         };
@@ -168,7 +181,7 @@ impl AcmeOrders {
         if let Some(challenge) = order.challenge() {
             let challenge = (challenge.token.clone(), challenge.key_authorization.clone());
             self.change_certificate(id, host, |certificate| certificate.challenge = Some(challenge)).await?;
-            tokio::time::sleep(SPREAD).await;
+            tokio::time::sleep(PROPAGATION_DELAY).await;
         }
         inspected(&order.finish().await?)
     }
@@ -223,12 +236,12 @@ impl AcmeOrders {
             }
 
             let mut settings = before.clone();
-            let order = settings
-                .acme
-                .as_mut()
-                .filter(|current| current.wildcard == acme.wildcard)?
-                .wildcard
-                .as_mut()?;
+            let current = settings.acme.as_mut()?;
+            if current.wildcard != acme.wildcard {
+                return None;
+            }
+
+            let order = current.wildcard.as_mut()?;
             match outcome {
                 Ok(issued) => {
                     *order = WildcardOrder::default();
@@ -261,17 +274,17 @@ impl Service for AcmeOrders {
     async fn reconcile(&mut self) -> Result<()> {
         let state = self.0.published.state();
         let is_leader = self.0.raft.status().borrow().leader == Some(self.0.me());
-        let acme = if is_leader && !state.backups.lineage.is_rehearsal {
-            state.app_settings().acme.as_ref()
-        } else {
-            None
-        };
+        if !is_leader || state.backups.lineage.is_rehearsal {
+            return Ok(());
+        }
+        let Some(acme) = &state.app_settings().acme else { return Ok(()) };
 
-        let Some(acme) = acme else { return Ok(()) };
         if next_wildcard_order(state.app_settings()).is_some_and(|at| at <= self.0.clock.now()) {
             return Box::pin(self.order_wildcard(acme, &state.app_settings().domain)).await;
         }
-        let Some((id, project, host)) = due(&state, self.0.clock.now()) else { return Ok(()) };
+        let Some(DueCertificate { id, project, host }) = due(&state, self.0.clock.now()) else {
+            return Ok(());
+        };
 
         let outcome = Box::pin(self.obtain(acme, id, project, &host)).await;
         let now = self.0.clock.now();
@@ -279,7 +292,10 @@ impl Service for AcmeOrders {
             certificate.challenge = None;
             certificate.failure = None;
             match outcome {
-                Ok(issued) => (certificate.issued, certificate.is_interim) = (Some(issued), false),
+                Ok(issued) => {
+                    certificate.issued = Some(issued);
+                    certificate.is_interim = false;
+                }
                 Err(error) => certificate.failure = Some((now, clipped(&format!("{error:#}")))),
             }
         };

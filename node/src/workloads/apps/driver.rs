@@ -27,6 +27,13 @@ const REPEAT_AFTER: Duration = Duration::from_secs(1);
 const EVENTS_MAX: usize = 256;
 const READ_BYTES: usize = 1 << 20;
 
+/// The last observed status of an instance.
+struct KnownStatus {
+    run: InstanceRun,
+    /// When the status is sent a second time. `None` once that has happened.
+    repeat_at: Option<Instant>,
+}
+
 pub struct InstanceDriver(pub Arc<Applications>);
 
 impl Applications {
@@ -108,11 +115,11 @@ impl Applications {
 
     /// Polls the instances and sends their status changes to `events`, until the receiver is dropped.
     async fn watch(self: Arc<Self>, events: mpsc::Sender<Fact>) {
-        let mut known: BTreeMap<InstanceKey, (InstanceRun, Option<Instant>)> = BTreeMap::new();
+        let mut known: BTreeMap<InstanceKey, KnownStatus> = BTreeMap::new();
         let mut support = self.support();
         let mut early_copies = EarlyCopies::new();
         while !events.is_closed() {
-            let is_busy = known.values().any(|(run, _)| *run == InstanceRun::Starting);
+            let is_busy = known.values().any(|status| status.run == InstanceRun::Starting);
             tokio::time::sleep(if is_busy { POLL_INTERVAL } else { POLL_INTERVAL_AT_REST }).await;
 
             let Ok(facts) = self.instance_facts().await else { continue };
@@ -121,15 +128,16 @@ impl Applications {
             let mut before = std::mem::take(&mut known);
             let mut news = Vec::new();
             for InstanceFact { key, run } in facts {
-                let (is_due, repeat_at) = match before.remove(&key).filter(|(old, _)| *old == run) {
+                let unchanged = before.remove(&key).filter(|status| status.run == run);
+                let (is_due, repeat_at) = match unchanged {
                     None => (true, Some(Instant::now() + REPEAT_AFTER)),
-                    Some((_, Some(at))) if at <= Instant::now() => (true, None),
-                    Some((_, at)) => (false, at),
+                    Some(KnownStatus { repeat_at: Some(at), .. }) if at <= Instant::now() => (true, None),
+                    Some(status) => (false, status.repeat_at),
                 };
                 if is_due {
                     news.push(Fact::Instance(InstanceFact { key, run: run.clone() }));
                 }
-                known.insert(key, (run, repeat_at));
+                known.insert(key, KnownStatus { run, repeat_at });
             }
 
             news.extend(before.into_keys().map(|key| Fact::UnitGone { unit: Unit::Instance(key) }));
@@ -137,8 +145,11 @@ impl Applications {
             if former != support {
                 news.push(Fact::AppSupport(support.clone()));
             }
+
             // Drop facts that do not fit in the channel. The next observation finds them again.
-            news.into_iter().for_each(|fact| drop(events.try_send(fact)));
+            for fact in news {
+                let _ = events.try_send(fact);
+            }
         }
     }
 }
@@ -146,34 +157,33 @@ impl Applications {
 #[async_trait]
 impl Driver for InstanceDriver {
     async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
-        let (doing, done) = match op {
+        match op {
             Op::EnsureInstance(order) => {
-                ("starting the instance", self.0.ensure(order).await.map(|fact| vec![Fact::Instance(fact)]))
+                let started = self.0.ensure(order).await;
+                let fact = started.map_err(|error| DriverError::retryable("starting the instance", error))?;
+                Ok(vec![Fact::Instance(fact)])
             }
             Op::StoreBuild(key) => {
-                let held = Fact::ImageHeld { image: key.archive() };
-                ("storing the build's result", self.0.store_build(*key).await.map(|fact| vec![held, fact]))
+                let stored = self.0.store_build(*key).await;
+                let fact =
+                    stored.map_err(|error| DriverError::retryable("storing the build's result", error))?;
+                Ok(vec![Fact::ImageHeld { image: key.archive() }, fact])
             }
             Op::RemoveUnit { unit: unit @ Unit::Instance(key), .. } => {
                 let removed = self.0.remove_instance(*key).await;
-                ("removing the instance", removed.map(|()| vec![Fact::UnitGone { unit: *unit }]))
+                removed.map_err(|error| DriverError::retryable("removing the instance", error))?;
+                Ok(vec![Fact::UnitGone { unit: *unit }])
             }
-            _ => {
-                return Err(DriverError::terminal(
-                    "carrying out an op on an instance",
-                    "this op is about something else",
-                ));
-            }
-        };
-        done.map_err(|error| DriverError::retryable(doing, error))
+            _ => Err(DriverError::terminal(
+                "carrying out an op on an instance",
+                "this op is about something else",
+            )),
+        }
     }
 
     async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
-        let facts = self
-            .0
-            .instance_facts()
-            .await
-            .map_err(|error| DriverError::retryable("looking at instances", error))?;
+        let facts = self.0.instance_facts().await;
+        let facts = facts.map_err(|error| DriverError::retryable("looking at instances", error))?;
         Ok(facts.into_iter().map(Fact::Instance).chain([Fact::AppSupport(self.0.support())]).collect())
     }
 

@@ -83,11 +83,11 @@ impl Service for RootBuilder {
         }
 
         let built = tokio::time::timeout(BUILD_WITHIN, self.build(&root)).await;
-        let outcome =
-            built.unwrap_or_else(|_| Err(io::Error::other("it took too long"))).unwrap_or_else(|error| {
-                tracing::warn!(%root, %error, "a runtime cannot be built");
-                RootOutcome::Failed(error.to_string())
-            });
+        let built = built.unwrap_or_else(|_| Err(io::Error::other("it took too long")));
+        let outcome = built.unwrap_or_else(|error| {
+            tracing::warn!(%root, %error, "a runtime cannot be built");
+            RootOutcome::Failed(error.to_string())
+        });
 
         let node = self.proposer.me();
         let batch = Command::Report(ReportBatch { node, reports: vec![Report::Root { root, outcome }] });
@@ -109,6 +109,15 @@ pub(super) struct RootLinks {
 }
 
 impl RootLinks {
+    /// Unpacks a root file system, and links it under its name unless it has additional packages.
+    async fn unpack_and_link(&self, state: &State, root: &RootSpec, links: &Path) -> Result<()> {
+        let Some(tree) = self.unpack(state, root).await? else { return Ok(()) };
+        if root.packages.is_empty() {
+            link_checked(links, root.name.as_str(), &tree)?;
+        }
+        Ok(())
+    }
+
     /// Unpacks a root file system and returns its directory, or `None` if its archive is not on this node yet.
     async fn unpack(&self, state: &State, root: &RootSpec) -> Result<Option<PathBuf>> {
         let image = state.root_archive(root).and_then(|id| state.compute.images.get(&id));
@@ -150,12 +159,7 @@ impl Service for RootLinks {
         }
 
         for root in &in_use {
-            let linked = self.unpack(&state, root).await.and_then(|tree| match tree {
-                Some(tree) if root.packages.is_empty() => {
-                    Ok(link_checked(&links, root.name.as_str(), &tree)?)
-                }
-                Some(_) | None => Ok(()),
-            });
+            let linked = self.unpack_and_link(&state, root, &links).await;
             outcome = outcome.and(linked.with_context(|| format!("cannot unpack the runtime {root}")));
         }
 
@@ -223,26 +227,35 @@ impl Applications {
     }
 }
 
-/// Lists the packages installed on this node that the city depends on, one per line with name, version and
-/// runtime.
-fn needed_packages(state: &State, me: NodeId, in_use: &BTreeSet<RootSpec>) -> String {
-    let Some(node) = state.nodes.get(&me) else { return String::new() };
-    let running = state.units_on(me).filter_map(|unit| match unit {
+/// The recipe of the software that a workload takes from this node's own packages, because it has no root.
+fn host_recipe(state: &State, me: NodeId, unit: Unit) -> Option<&'static Recipe> {
+    match unit {
         Unit::Instance(key) => {
-            let instance = state.instance(key).filter(|instance| instance.root().is_none())?;
-            state.app(key.app)?.status.releases.get(&instance.release)?.template.program.root_spec()?.recipe()
+            let instance = state.instance(key)?;
+            if instance.root().is_some() {
+                return None;
+            }
+
+            let release = state.app(key.app)?.status.releases.get(&instance.release)?;
+            release.template.program.root_spec()?.recipe()
         }
         Unit::Member(id) => {
-            let status = state.storage.databases.get(&id).filter(|status| !status.is_dormant)?;
-            if status.members.get(&me)?.health.root.is_some() {
+            let status = state.storage.databases.get(&id)?;
+            if status.is_dormant || status.members.get(&me)?.health.root.is_some() {
                 return None;
             }
 
             Some(state.spec_of::<Database>(id)?.recipe())
         }
         Unit::Vm(_) | Unit::Replica(_) | Unit::Head(_) => None,
-    });
+    }
+}
 
+/// Lists the packages installed on this node that the city depends on, one per line with name, version and
+/// runtime.
+fn needed_packages(state: &State, me: NodeId, in_use: &BTreeSet<RootSpec>) -> String {
+    let Some(node) = state.nodes.get(&me) else { return String::new() };
+    let running = state.units_on(me).filter_map(|unit| host_recipe(state, me, unit));
     let unbuilt =
         in_use.iter().filter(|root| state.root_archive(root).is_none()).filter_map(RootSpec::recipe);
 

@@ -87,12 +87,12 @@ impl Snapshots {
         }
 
         for &id in volumes {
+            let Some(status) = state.storage.volumes.get(&id) else { return Ok(None) };
             let has_data =
-                |contents| state.is_reverting(id) || state.is_written(id) && contents != Contents::Untouched;
-            let Some(status) = state.storage.volumes.get(&id).filter(|status| has_data(status.contents))
-            else {
+                state.is_reverting(id) || (state.is_written(id) && status.contents != Contents::Untouched);
+            if !has_data {
                 return Ok(None);
-            };
+            }
             if status.snapshots.len() >= SNAPSHOTS_MAX {
                 let why = format!("it has {SNAPSHOTS_MAX} snapshots; delete one of them: scpctl image list");
                 return Err(ClusterError::refused(about(&state, id, why).to_string()));
@@ -158,11 +158,12 @@ impl Snapshots {
 
     async fn take_here(&self, order: &TakeSnapshot) -> io::Result<Option<TakenSnapshot>> {
         let id = ImageId(Uuid::new_v4());
-        let index = self.report(for_each(&order.volumes, id, &SnapshotReport::Begin(order.owner))).await?;
+        let index =
+            self.report(volume_reports(&order.volumes, id, &SnapshotReport::Begin(order.owner))).await?;
         let outcome = self.take_begun(order, id, index).await;
         if outcome.is_err() && order.owner == SnapshotOwner::Unclaimed {
             // Ignore a failure: the snapshot then expires by itself.
-            let _ = self.report(for_each(&order.volumes, id, &SnapshotReport::Discard)).await;
+            let _ = self.report(volume_reports(&order.volumes, id, &SnapshotReport::Discard)).await;
         }
 
         match outcome {
@@ -193,13 +194,8 @@ impl Snapshots {
 
         let now = self.proposer.published.state();
         for volume in &order.volumes {
-            if now
-                .storage
-                .volumes
-                .get(volume)
-                .and_then(|volume| volume.snapshot(id))
-                .is_none_or(|snapshot| !snapshot.is_taken)
-            {
+            let snapshot = now.storage.volumes.get(volume).and_then(|status| status.snapshot(id));
+            if snapshot.is_none_or(|snapshot| !snapshot.is_taken) {
                 return Err(about(&now, *volume, "its head was replaced meanwhile"));
             }
         }
@@ -221,9 +217,8 @@ impl Snapshots {
         for (volume, (held, _)) in volumes.iter().zip(&holds) {
             replicas.push((*volume, peers(&state, &held.sources)));
         }
-        let holders = driver(&self.engines)?
-            .take_snapshot(SnapshotTag { id: id.0.as_u128(), index }, &replicas)
-            .await?;
+        let tag = SnapshotTag { id: id.0.as_u128(), index };
+        let holders = driver(&self.engines)?.take_snapshot(tag, &replicas).await?;
 
         let mut reports = Vec::new();
         for ((&volume, (held, hold)), holders) in volumes.iter().zip(holds).zip(holders) {
@@ -278,7 +273,8 @@ impl Snapshots {
         let taken = timeout(RELEASE_TIMEOUT, self.take(None, &[share], owner)).await;
         if !matches!(taken, Ok(Ok(Some(_)))) {
             tracing::warn!(app = %key.app, ?taken, "a release continues without a snapshot");
-            self.report(for_each(&[share], ImageId(Uuid::new_v4()), &SnapshotReport::Begin(owner))).await?;
+            self.report(volume_reports(&[share], ImageId(Uuid::new_v4()), &SnapshotReport::Begin(owner)))
+                .await?;
         } else if state.app(key.app).is_some_and(|app| !app.spec.template.databases.is_empty()) {
             // Wait for the next second. MariaDB restores only to whole seconds, so the new release must not
             // write in the snapshot's second.
@@ -307,7 +303,7 @@ fn due_before_merge(state: &State, key: InstanceKey) -> Option<(ResourceId, Snap
     is_due.then_some((share, owner))
 }
 
-fn for_each(volumes: &[ResourceId], id: ImageId, report: &SnapshotReport) -> Vec<Report> {
+fn volume_reports(volumes: &[ResourceId], id: ImageId, report: &SnapshotReport) -> Vec<Report> {
     volumes.iter().map(|&volume| Report::Snapshot { volume, id, report: report.clone() }).collect()
 }
 

@@ -16,7 +16,7 @@ use scp_volume::{
     snapshots::{self, Destination},
 };
 
-use super::{Snapshots, for_each, peers};
+use super::{Snapshots, peers, volume_reports};
 use crate::{
     peers::live::LiveNodes,
     workloads::{
@@ -109,7 +109,7 @@ impl Snapshots {
             }
         };
 
-        self.report(for_each(&[volume], revert.id, &report)).await?;
+        self.report(volume_reports(&[volume], revert.id, &report)).await?;
         outcome
     }
 

@@ -161,6 +161,35 @@ pub async fn open(
     Ok(OpenedFolder { repository, key: String::new(), wrapped_key: Some(wrap(&key)?) })
 }
 
+/// A server that has the folder.
+struct SeenFolder {
+    node: NodeId,
+    repository: Option<Digest>,
+}
+
+impl SeenFolder {
+    fn has_backups(&self) -> bool {
+        self.repository.is_some()
+    }
+}
+
+/// Like [`look_here`], on any server. A server that does not respond counts as lacking the folder.
+async fn look_at(proposer: &Proposer, node: NodeId, folder: &str) -> Option<Option<Digest>> {
+    if node == proposer.me() {
+        return look_here(folder).await;
+    }
+
+    let request = LookAtFolder { folder: folder.to_owned() };
+    call_server(proposer, node, request, LOOK_TIMEOUT).await.ok().flatten()
+}
+
+/// The key with which an existing schedule opens the repository.
+fn known_key(state: &State, keyring: &Keyring, repository: Digest) -> Option<String> {
+    let mut sharing =
+        state.each::<BackupSchedule>().filter(|(_, schedule)| schedule.repository == repository);
+    sharing.find_map(|(resource, schedule)| keys::of_schedule(keyring, resource, schedule).ok())
+}
+
 /// Returns the folder's repository and the key that opens it.
 async fn find_and_prepare(
     proposer: &Proposer,
@@ -170,43 +199,40 @@ async fn find_and_prepare(
     let refused = |why: String| ClusterError::Refused { why: why.into() };
     let folder = order.folder;
     let servers = servers(proposer, &proposer.published.state());
-    let looks = servers.iter().map(async |node| {
-        let request = LookAtFolder { folder: folder.clone() };
-        match *node == proposer.me() {
-            true => (*node, look_here(&folder).await),
-            false => (*node, call_server(proposer, *node, request, LOOK_TIMEOUT).await.ok().flatten()),
-        }
-    });
+    let looks = servers.iter().map(|node| look_at(proposer, *node, &folder));
+    let looks = join_all(looks).await;
 
-    let seen = join_all(looks).await.into_iter().filter_map(|(node, looked)| Some((node, looked?)));
-    let mut seen: Vec<(NodeId, Option<Digest>)> = seen.collect();
-    let ban = |node: NodeId| order.barred.iter().find(|(barred, _)| *barred == node).map(|(_, why)| why);
+    let mut seen = Vec::new();
+    for (node, look) in servers.into_iter().zip(looks) {
+        if let Some(repository) = look {
+            seen.push(SeenFolder { node, repository });
+        }
+    }
 
     // If any server's folder has backups, ignore empty folders of the same name on other servers.
-    let has_backups = seen.iter().any(|(_, found)| found.is_some());
-    seen.retain(|(_, found)| found.is_some() || !has_backups);
-    if let Some(why) = seen.iter().map(|(node, _)| ban(*node)).reduce(|all, next| next.and(all)).flatten() {
+    if seen.iter().any(SeenFolder::has_backups) {
+        seen.retain(SeenFolder::has_backups);
+    }
+
+    let ban = |node: NodeId| order.barred.iter().find(|(barred, _)| *barred == node).map(|(_, why)| why);
+    let first_ban = seen.first().and_then(|found| ban(found.node));
+    seen.retain(|found| ban(found.node).is_none());
+    if seen.is_empty()
+        && let Some(why) = first_ban
+    {
         return Err(refused(format!(
             "{why}; mount the disk at {folder} on a server where they may be, and repeat it"
         )));
     }
 
-    seen.retain(|(node, _)| ban(*node).is_none());
     let state = proposer.published.state();
-    let known = seen.iter().find_map(|(_, found)| {
-        let mut sharing =
-            state.each::<BackupSchedule>().filter(|(_, schedule)| Some(schedule.repository) == *found);
-        sharing.find_map(|(resource, schedule)| {
-            Some((schedule.repository, keys::of_schedule(keyring, resource, schedule).ok()?))
-        })
-    });
-
-    if let Some(known) = known {
-        return Ok(known);
+    for repository in seen.iter().filter_map(|found| found.repository) {
+        if let Some(key) = known_key(&state, keyring, repository) {
+            return Ok((repository, key));
+        }
     }
 
-    let with_backups = seen.iter().find(|(_, found)| found.is_some());
-    let (node, _) = *with_backups.or(seen.first()).ok_or_else(|| {
+    let node = seen.first().map(|found| found.node).ok_or_else(|| {
         refused(format!(
             "no server has the folder {folder}; mount the disk there on one of them, and repeat it"
         ))
@@ -230,9 +256,11 @@ async fn find_and_prepare(
     let key = tokio::task::spawn_blocking(move || keys::derive(city, &secret)).await;
     let key = key.map_err(|error| ClusterError::Internal { why: error.to_string() })?;
     let request = PrepareFolder { folder, passphrase, key: key.clone() };
-    let prepared = match node == proposer.me() {
-        true => prepare_here(&request).await,
-        false => call_server(proposer, node, request, KEYS_TIMEOUT).await?,
+
+    let prepared = if node == proposer.me() {
+        prepare_here(&request).await
+    } else {
+        call_server(proposer, node, request, KEYS_TIMEOUT).await?
     };
     Ok((prepared.map_err(refused)?, key))
 }
@@ -246,9 +274,10 @@ pub async fn list(
     let state = proposer.published.state();
     let mut failure = unseen(&state, schedule);
     for node in servers(proposer, &state) {
-        let listed = match node == proposer.me() {
-            true => list_here(&state, keyring, schedule).await.map_err(refused),
-            false => call_server(proposer, node, ListBackups { schedule }, OPEN_TIMEOUT).await,
+        let listed = if node == proposer.me() {
+            list_here(&state, keyring, schedule).await.map_err(refused)
+        } else {
+            call_server(proposer, node, ListBackups { schedule }, OPEN_TIMEOUT).await
         };
         match listed {
             Ok(backups) => return Ok(backups),

@@ -99,7 +99,9 @@ impl Log {
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             }
         }
-        self.write_output(if line.is_empty() { b"" } else { b"\n" }, &mut line);
+
+        let ending: &[u8] = if line.is_empty() { b"" } else { b"\n" };
+        self.write_output(ending, &mut line);
     }
 
     /// Logs a chunk of output. `line` carries an incomplete line over from the previous call.
@@ -120,9 +122,10 @@ impl Log {
                 break;
             }
 
-            match rate.bytes < BYTES_A_SECOND_MAX {
-                true => self.encode(&mut rate, self.bounded(line), &mut batch),
-                false => rate.dropped_lines += 1,
+            if rate.bytes < BYTES_A_SECOND_MAX {
+                self.encode(&mut rate, self.bounded(line), &mut batch);
+            } else {
+                rate.dropped_lines += 1;
             }
             line.clear();
         }
@@ -145,19 +148,19 @@ impl Log {
         let mut end = text.floor_char_boundary(LINE_BYTES_MAX);
         for secret in &self.secrets {
             let crossing = text.match_indices(secret).find(|(at, _)| *at < end && at + secret.len() > end);
-            end = crossing.map_or(end, |(at, _)| at);
+            if let Some((start, _)) = crossing {
+                end = start;
+            }
         }
 
         self.mask(&text[..end]) + " [truncated]"
     }
 
     fn encode_dropped(&self, rate: &mut Rate, batch: &mut Vec<u8>) {
-        if let lines @ 1.. = std::mem::take(&mut rate.dropped_lines) {
-            self.encode(
-                rate,
-                format!("[scp] dropped {lines} lines: an instance can log 1 MiB a second"),
-                batch,
-            );
+        let lines = std::mem::take(&mut rate.dropped_lines);
+        if lines > 0 {
+            let text = format!("[scp] dropped {lines} lines: an instance can log 1 MiB a second");
+            self.encode(rate, text, batch);
         }
     }
 
@@ -203,27 +206,34 @@ pub(crate) fn now_us() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64
 }
 
-fn secrets(order: &EnsureInstance) -> Vec<String> {
-    let is_secret = |name: &str| {
-        // A Compose service's variable is named `SERVICE/NAME`. Strip the service, or one such as `keycloak`
-        // would make all its variables look like secrets.
-        let name = name.split_once('/').map_or(name, |(_, variable)| variable).to_uppercase();
-        SECRET_NAMES.iter().any(|part| name.contains(part))
-    };
-    let named = order.env.iter().filter(|(name, _)| is_secret(name)).flat_map(|(_, value)| value.lines());
+/// Whether the name of an environment variable suggests that its value is a secret.
+fn is_secret_name(name: &str) -> bool {
+    // A Compose service's variable is named `SERVICE/NAME`. Strip the service, or one such as `keycloak`
+    // would make all its variables look like secrets.
+    let name = name.split_once('/').map_or(name, |(_, variable)| variable).to_uppercase();
+    SECRET_NAMES.iter().any(|part| name.contains(part))
+}
 
+/// The passwords in the URLs of an instance's environment and package registries.
+fn secrets_in_urls(order: &EnsureInstance) -> Vec<&str> {
     let urls = order.env.values().filter(|value| value.contains("://"));
-    let mut in_urls: Vec<&str> = urls.filter_map(|url| LoginUrl::read(url).password()).collect();
-    if let Work::Build(registries) = &order.work {
-        let urls = [&registries.pypi, &registries.npm, &registries.composer].into_iter().flatten();
-        // Package registries also accept a token in place of the user name, so mask that too.
-        let logins = urls.map(|url| LoginUrl::read(url));
-        in_urls.extend(
-            logins.filter_map(|url| url.password().filter(|password| !password.is_empty()).or(url.user())),
-        );
-    }
+    let mut found: Vec<&str> = urls.filter_map(|url| LoginUrl::read(url).password()).collect();
 
-    let guessed = named.chain(in_urls);
+    if let Work::Build(registries) = &order.work {
+        for url in [&registries.pypi, &registries.npm, &registries.composer].into_iter().flatten() {
+            let login = LoginUrl::read(url);
+            let password = login.password().filter(|password| !password.is_empty());
+            // Package registries also accept a token in place of the user name, so mask that too.
+            found.extend(password.or(login.user()));
+        }
+    }
+    found
+}
+
+fn secrets(order: &EnsureInstance) -> Vec<String> {
+    let named =
+        order.env.iter().filter(|(name, _)| is_secret_name(name)).flat_map(|(_, value)| value.lines());
+    let guessed = named.chain(secrets_in_urls(order));
     let bound = order
         .databases
         .values()
@@ -247,10 +257,11 @@ pub(crate) fn read(dir: &Path, since_us: u64, limit: usize) -> Vec<LogLine> {
     // Open each file before its rotated predecessor, so that a concurrent rotation shows a file twice instead
     // of hiding it.
     names.sort();
+    let files: Vec<File> = names.iter().filter_map(|name| File::open(dir.join(name)).ok()).collect();
 
     let mut lines = Vec::new();
     let mut seen = Vec::new();
-    for file in names.iter().filter_map(|name| File::open(dir.join(name)).ok()).collect::<Vec<_>>() {
+    for file in files {
         let Ok(metadata) = file.metadata() else { continue };
         if !seen.contains(&metadata.ino()) {
             seen.push(metadata.ino());

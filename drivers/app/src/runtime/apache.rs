@@ -56,12 +56,9 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
         );
     }
 
-    text.extend(
-        PROXY_HEADERS
-            .iter()
-            .chain(&USER_HEADERS)
-            .map(|name| format!("RequestHeader unset {name} env=SCP_DIRECT\n")),
-    );
+    for name in PROXY_HEADERS.iter().chain(&USER_HEADERS) {
+        text += &format!("RequestHeader unset {name} env=SCP_DIRECT\n");
+    }
 
     let (sections, served) = directories(site, &documents)?;
     text += &sections;
@@ -159,11 +156,13 @@ pub(crate) fn mount_below_prefix(program: &Program, files: &Filesystem) -> io::R
 fn directories(site: &Site, documents: &str) -> io::Result<(String, Vec<ServedDir>)> {
     let prefix = &site.prefix;
     let program = &site.spec.order.program;
+
     // Use no `Alias`, so that DOCUMENT_ROOT followed by a URL's path is the file's path.
     let is_in_place = prefix.is_empty() || program.serving.is_some() && program.runtime == Runtime::Php;
     let parent = documents.strip_suffix(prefix.as_str()).filter(|rest| is_in_place && !rest.is_empty());
     let top = parent.map_or_else(|| format!("{PLATFORM_DIR}/www"), str::to_owned);
     let served = format!("{top}{prefix}");
+
     let mut text = format!("DocumentRoot {}\n", quoted(&top));
     if !prefix.is_empty() {
         text += &format!("RedirectMatch ^/$ {}\n", quoted(&format!("{prefix}/")));
@@ -174,19 +173,19 @@ fn directories(site: &Site, documents: &str) -> io::Result<(String, Vec<ServedDi
         }
         text += &format!("<Directory {}>\n  Require all granted\n</Directory>\n", quoted(&top));
     }
+
     text += &format!(
         "<Directory {}>\n  AllowOverride All\n  CGIPassAuth On\n  Require all granted\n",
         quoted(&served)
     );
-    if site.spec.order.program.runtime == Runtime::Php
-        && has_front_controller(&site.files.root.list(documents))
-    {
+    if program.runtime == Runtime::Php && has_front_controller(&site.files.root.list(documents)) {
         text += &format!("  FallbackResource {}\n", quoted(&format!("{prefix}/index.php")));
     }
     if let Some(page) = program.serving.as_ref().and_then(|serving| serving.fallback_page.as_ref()) {
         text += &format!("  FallbackResource {}\n", quoted(&format!("{prefix}{}", url_path(page)?)));
     }
     text += "</Directory>\n";
+
     for static_dir in &site.static_dirs {
         let url = quoted(&format!("{}/", static_dir.url));
         let dir = quoted(&format!("{}/", static_dir.dir));
@@ -198,12 +197,9 @@ fn directories(site: &Site, documents: &str) -> io::Result<(String, Vec<ServedDi
 
     let serving = program.serving.clone().unwrap_or_default();
     if program.runtime == Runtime::Php {
-        text.extend(
-            serving
-                .php_directories
-                .iter()
-                .map(|(directory, settings)| php_section(&format!("{served}/{directory}"), settings)),
-        );
+        for (directory, settings) in &serving.php_directories {
+            text += &php_section(&format!("{served}/{directory}"), settings);
+        }
     }
 
     let mut all = vec![ServedDir { served, dir: documents.to_owned() }];

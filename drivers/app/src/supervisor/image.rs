@@ -103,14 +103,7 @@ impl EntryPoint {
             instance.log.note(&format!("image {reference}"));
         }
 
-        let stated = image.stop_signal.as_deref().filter(|signal| !signal.is_empty()).unwrap_or("TERM");
-        let word = stated.to_uppercase();
-        let word = word.trim_start_matches("SIG");
-        let found =
-            SIGNALS.into_iter().find(|(name, signal)| *name == word || signal.as_raw().to_string() == word);
-        if found.is_none() {
-            instance.log.note(&format!("warning: STOPSIGNAL {stated} is not supported, so SIGTERM is used"));
-        }
+        let stop_signal = parse_stop_signal(instance, image.stop_signal.as_deref());
 
         let is_unrouted = order.own_service().is_some_and(|service| service.http_port.is_none());
         let check = if is_unrouted || order.program.health.kind == HealthKind::Automatic {
@@ -121,7 +114,7 @@ impl EntryPoint {
 
         Some(Self {
             ports: image.tcp_ports(),
-            stop_signal: found.map_or(Signal::TERM, |(_, signal)| signal),
+            stop_signal,
             check: check.and_then(|check| Check::new(instance, check)),
         })
     }
@@ -139,6 +132,21 @@ impl EntryPoint {
             sandbox.wait_until_empty().await;
         }
     }
+}
+
+/// The signal that an image's `STOPSIGNAL` gives by name or number. An unsupported one is logged, and replaced by SIGTERM.
+fn parse_stop_signal(instance: &Instance, stated: Option<&str>) -> Signal {
+    let stated = stated.filter(|signal| !signal.is_empty()).unwrap_or("TERM");
+    let uppercase = stated.to_uppercase();
+    let wanted = uppercase.trim_start_matches("SIG");
+    for (name, signal) in SIGNALS {
+        if name == wanted || signal.as_raw().to_string() == wanted {
+            return signal;
+        }
+    }
+
+    instance.log.note(&format!("warning: STOPSIGNAL {stated} is not supported, so SIGTERM is used"));
+    Signal::TERM
 }
 
 /// Whether a process catches the signal, or blocks it to wait for it.
@@ -175,19 +183,23 @@ impl Check {
             _ => return None,
         };
 
-        let time = |ns: i64| (ns > 0).then(|| Duration::from_nanos(ns as u64).min(TIME_MAX));
-        let interval = time(stated.interval).unwrap_or(CHECK_DEFAULT);
-        let retries =
-            u32::try_from(stated.retries).ok().filter(|retries| *retries > 0).unwrap_or(RETRIES_DEFAULT);
+        let duration = |ns: i64| (ns > 0).then(|| Duration::from_nanos(ns as u64).min(TIME_MAX));
+        let interval = duration(stated.interval).unwrap_or(CHECK_DEFAULT);
+        let check_timeout = duration(stated.timeout).unwrap_or(CHECK_DEFAULT);
+        let start_period = duration(stated.start_period).unwrap_or_default();
+        let retries = match u32::try_from(stated.retries) {
+            Ok(0) | Err(_) => RETRIES_DEFAULT,
+            Ok(retries) => retries,
+        };
+        let all_retries = interval * retries;
+
         Some(Self {
             instance: instance.clone(),
             arguments,
             interval,
-            timeout: time(stated.timeout).unwrap_or(CHECK_DEFAULT),
-            start_within: (time(stated.start_period).unwrap_or_default() + interval * retries).min(TIME_MAX),
-            fails_after: (interval * retries)
-                .max(time(stated.timeout).unwrap_or(CHECK_DEFAULT))
-                .min(TIME_MAX),
+            timeout: check_timeout,
+            start_within: (start_period + all_retries).min(TIME_MAX),
+            fails_after: all_retries.max(check_timeout).min(TIME_MAX),
             last: Cell::default(),
         })
     }
@@ -210,9 +222,8 @@ impl Check {
         let result = tokio::spawn(execute(self.instance.clone(), process, self.timeout)).await;
         let error = result.unwrap_or_else(|error| Err(error.into())).err();
         let why = error.map(|error| format!("the image's HEALTHCHECK failed: {error}"));
-        if let Some(why) = why.as_ref()
-            && last.is_none_or(|(_, before)| before.is_none())
-        {
+        let was_failing = matches!(last, Some((_, Some(_))));
+        if !was_failing && let Some(why) = &why {
             self.instance.log.note(why);
         }
 

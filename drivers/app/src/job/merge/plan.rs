@@ -65,6 +65,17 @@ enum Below {
     Fill,
 }
 
+impl Below {
+    /// Returns `None` if the entries below the path are decided one by one.
+    fn after(action: Option<Action>, found: &Entry, wanted: &Entry) -> Option<Self> {
+        match (action, found) {
+            (Some(Action::Replace | Action::Displace), _) if *wanted == Entry::Directory => Some(Self::Fill),
+            (None | Some(Action::RemoveIfEmpty), Entry::Directory | Entry::Absent) => None,
+            _ => Some(Self::Skip),
+        }
+    }
+}
+
 /// Returns the paths of an SQLite database's journal files, which hold committed rows or the undo data for
 /// uncommitted rows.
 pub(super) fn journals(database: &Path) -> [PathBuf; 3] {
@@ -91,9 +102,12 @@ impl Planner<'_> {
         let mut restored = None::<&Path>;
         let mut adopted = Files::new();
         for path in all {
+            if restored.is_some_and(|dir| path.0.starts_with(dir)) {
+                continue;
+            }
+
             let wanted = self.wanted(path);
             match below.as_ref().filter(|(dir, _)| path.0.starts_with(dir)) {
-                _ if restored.is_some_and(|dir| path.0.starts_with(dir)) => {}
                 Some((_, Below::Fill)) if self.can_restore(path) => {
                     restored = Some(&path.0);
                     steps.push(Step { path: path.clone(), action: Action::Restore, found: Entry::Absent });
@@ -106,26 +120,17 @@ impl Planner<'_> {
                     let found = Entry::read(&self.app.join(&path.0))?;
                     let action = self.decide(path, &found)?;
 
-                    if found.has_content_of(wanted)
+                    let app_made_same_change = found.has_content_of(wanted)
                         && !self.manifest.knows(path, &found)
-                        && !is_cache(&path.0)
-                    {
-                        adopted.extend(
-                            self.manifest
-                                .versions_of(path)
-                                .first()
-                                .map(|version| (path.clone(), version.clone())),
-                        );
+                        && !is_cache(&path.0);
+                    if app_made_same_change && let Some(version) = self.manifest.versions_of(path).first() {
+                        adopted.insert(path.clone(), version.clone());
                     }
 
-                    below = match (action, &found) {
-                        (Some(Action::Replace | Action::Displace), _) if *wanted == Entry::Directory => {
-                            Some((path.0.clone(), Below::Fill))
-                        }
-                        (None | Some(Action::RemoveIfEmpty), Entry::Directory | Entry::Absent) => None,
-                        _ => Some((path.0.clone(), Below::Skip)),
-                    };
-                    steps.extend(action.map(|action| Step { path: path.clone(), action, found }));
+                    below = Below::after(action, &found, wanted).map(|treatment| (path.0.clone(), treatment));
+                    if let Some(action) = action {
+                        steps.push(Step { path: path.clone(), action, found });
+                    }
                 }
                 None => {}
             }
@@ -159,23 +164,16 @@ impl Planner<'_> {
     /// Decides the action for a path that the package has changed, or for a directory above one.
     fn decide(&self, path: &StoredPath, found: &Entry) -> io::Result<Option<Action>> {
         let wanted = self.wanted(path);
-        let is_untouched = || match found {
-            Entry::Directory => Ok(self.manifest.knows(path, found) && self.has_only_known_files(path)?),
-            Entry::File { .. } if self.has_journal(path) => Ok(false),
-            _ => io::Result::Ok(self.manifest.knows(path, found) || is_cache(&path.0)),
-        };
 
-        if self.can_restore(path) && (*found == Entry::Absent || is_untouched()?) {
+        if self.can_restore(path) && (*found == Entry::Absent || self.is_untouched(path, found)?) {
             return Ok(Some(Action::Restore));
         }
         if self.manifest.adopted.get(path).is_some_and(|before| before.has_content_of(wanted)) {
             return Ok(None);
         }
 
-        if self.is_undo
-            && matches!(self.manifest.resolved.get(path), Some(Original::Kept))
-            && !is_untouched()?
-        {
+        let undoes_keep = self.is_undo && matches!(self.manifest.resolved.get(path), Some(Original::Kept));
+        if undoes_keep && !self.is_untouched(path, found)? {
             return Ok(None);
         }
 
@@ -185,10 +183,19 @@ impl Planner<'_> {
             // package changed are decided separately.
             (Entry::Absent, _) if !self.is_changed(path) => None,
             (Entry::Directory, Entry::Absent) => Some(Action::RemoveIfEmpty),
-            _ if found.has_content_of(wanted) || is_untouched()? => Some(Action::Replace),
+            _ if found.has_content_of(wanted) || self.is_untouched(path, found)? => Some(Action::Replace),
             _ if self.conflicts == Conflicts::Package => Some(Action::Displace),
             _ => Some(Action::Keep),
         })
+    }
+
+    /// Whether the application has left the entry as the platform wrote it.
+    fn is_untouched(&self, path: &StoredPath, found: &Entry) -> io::Result<bool> {
+        match found {
+            Entry::Directory => Ok(self.manifest.knows(path, found) && self.has_only_known_files(path)?),
+            Entry::File { .. } if self.has_journal(path) => Ok(false),
+            _ => Ok(self.manifest.knows(path, found) || is_cache(&path.0)),
+        }
     }
 
     /// Whether an SQLite database has a non-empty journal that the application wrote. The database has then
@@ -204,9 +211,9 @@ impl Planner<'_> {
 
     fn has_only_known_files(&self, dir: &StoredPath) -> io::Result<bool> {
         let is_known = |(path, entry): (&StoredPath, &Entry)| {
-            let whole = StoredPath(dir.0.join(&path.0));
+            let full_path = StoredPath(dir.0.join(&path.0));
             is_cache(&path.0)
-                || self.manifest.knows(&whole, entry) && !self.manifest.adopted.contains_key(&whole)
+                || self.manifest.knows(&full_path, entry) && !self.manifest.adopted.contains_key(&full_path)
         };
         Ok(list(&self.app.join(&dir.0))?.iter().all(is_known))
     }

@@ -193,7 +193,7 @@ impl Roster {
         let policy = member.service.restart;
         member.has_run |= is_success || matches!(last, Some(InstanceRun::Failed { exit_code: Some(_), .. }));
 
-        let (why, restarts) = match last {
+        let (why, will_restart) = match last {
             Some(InstanceRun::Succeeded) => (
                 "the process exited with status 0".to_owned(),
                 policy == RestartPolicy::Always && !member.is_one_shot,
@@ -210,13 +210,15 @@ impl Roster {
         member.crashes = if is_success && member.is_settled(now) { 0 } else { member.crashes + 1 };
         member.last_failure = why;
 
-        let phase = match restarts {
-            true => Phase::Restarting,
-            false if is_success && !is_routed => Phase::Completed,
-            false => Phase::Failed,
+        let phase = if will_restart {
+            Phase::Restarting
+        } else if is_success && !is_routed {
+            Phase::Completed
+        } else {
+            Phase::Failed
         };
         member.enter(phase, now);
-        restarts.then(|| BACKOFF.pause(member.crashes.saturating_sub(1)))
+        will_restart.then(|| BACKOFF.pause(member.crashes.saturating_sub(1)))
     }
 
     /// Whether a service may stop now. The service that receives the router's requests stops first, because
@@ -243,6 +245,7 @@ impl Roster {
         service != name && reached.contains(name)
     }
 
+    /// Describes the first problem among the services for which `counts` is true. The routed service comes first.
     fn trouble(&self, counts: fn(&SupervisedService) -> bool) -> Option<String> {
         let mut names = self.routed.iter().chain(self.members.keys());
         names.find_map(|name| {

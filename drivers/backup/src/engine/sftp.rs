@@ -44,6 +44,45 @@ pub(super) struct Sftp {
     _tunnel: Option<Loopback>,
 }
 
+/// How ssh authenticates.
+struct Login {
+    /// The value of `PreferredAuthentications`.
+    methods: &'static str,
+    identity_path: String,
+    /// The file with the answer to a password prompt.
+    password_path: String,
+    /// The password or the private key, to which one of the two paths leads.
+    secret: MemoryFile,
+}
+
+impl Login {
+    fn of(credentials: &TargetCredentials) -> Result<Self> {
+        match credentials {
+            TargetCredentials::Password(password) => {
+                let secret = MemoryFile::new(password)?;
+                Ok(Self {
+                    methods: "password,keyboard-interactive",
+                    identity_path: "none".to_owned(),
+                    password_path: secret.path(),
+                    secret,
+                })
+            }
+            TargetCredentials::SshKey(key) => {
+                let secret = MemoryFile::new(&key.trim().replace('\r', ""))?;
+                Ok(Self {
+                    methods: "publickey",
+                    identity_path: secret.path(),
+                    password_path: "/dev/null".to_owned(),
+                    secret,
+                })
+            }
+            TargetCredentials::None | TargetCredentials::S3 { .. } => {
+                Err(Error::Invalid(texts::sftp_target_needs_password_or().into()))
+            }
+        }
+    }
+}
+
 impl Sftp {
     pub(super) fn new(
         user: &str,
@@ -63,29 +102,17 @@ impl Sftp {
 
         let known: Vec<String> = host_keys.iter().map(|key| format!("target {key}")).collect();
         let known = MemoryFile::new(&known.join("\n"))?;
-        let (methods, identity, answer, secret) = match credentials {
-            TargetCredentials::Password(password) => {
-                let file = MemoryFile::new(password)?;
-                ("password,keyboard-interactive", "none".to_owned(), file.path(), file)
-            }
-            TargetCredentials::SshKey(key) => {
-                let file = MemoryFile::new(&key.trim().replace('\r', ""))?;
-                ("publickey", file.path(), "/dev/null".to_owned(), file)
-            }
-            TargetCredentials::None | TargetCredentials::S3 { .. } => {
-                return Err(Error::Invalid(texts::sftp_target_needs_password_or().into()));
-            }
-        };
+        let Login { methods, identity_path, password_path, secret } = Login::of(credentials)?;
 
         let tunnel = tunnel_to(host, port)?;
         let (address, tcp_port) = tunnel.as_ref().map_or((host, port), |tunnel| ("127.0.0.1", tunnel.port));
         let config = MemoryFile::new(&format!(
             "HostName {address}\nPort {tcp_port}\nUser \"{}\"\nUserKnownHostsFile {}\n\
-             PreferredAuthentications {methods}\nIdentityFile {identity}\n{OPTIONS}",
+             PreferredAuthentications {methods}\nIdentityFile {identity_path}\n{OPTIONS}",
             user.replace('\\', "\\\\"),
             known.path()
         ))?;
-        let askpass = MemoryFile::new(&format!("#!/bin/sh\nexec cat {answer}"))?;
+        let askpass = MemoryFile::new(&format!("#!/bin/sh\nexec cat {password_path}"))?;
         Ok(Self { path, config, askpass, _referenced: [known, secret], _tunnel: tunnel })
     }
 
@@ -133,10 +160,10 @@ fn tunnel_to(host: &str, port: u16) -> std::io::Result<Option<Loopback>> {
 }
 
 fn check(what: &str, text: &str, is_allowed: fn(char) -> bool) -> Result<()> {
-    match !text.is_empty() && !text.starts_with('-') && text.chars().all(is_allowed) {
-        true => Ok(()),
-        false => Err(Error::Invalid(format!("{text:?} cannot be the {what} of an SFTP target"))),
+    if text.is_empty() || text.starts_with('-') || !text.chars().all(is_allowed) {
+        return Err(Error::Invalid(format!("{text:?} cannot be the {what} of an SFTP target")));
     }
+    Ok(())
 }
 
 fn check_host(host: &str) -> Result<()> {
@@ -158,12 +185,13 @@ pub async fn fetch_host_keys(host: &str, port: u16) -> Result<Vec<String>> {
     let mut keys: Vec<String> = keys.filter(|key| fingerprint(key).is_some()).collect();
     keys.sort();
 
-    match keys.is_empty() {
-        true if tunnel.is_some() => Err(Error::Unreachable(
-            texts::no_ssh_server_was_found().colon(&format!("scpctl proxy test sftp://{host}:{port}")).into(),
-        )),
-        true => Err(Error::Unreachable(texts::no_ssh_server_was_found_at(&host, &port).into())),
-        false => Ok(keys),
+    if !keys.is_empty() {
+        Ok(keys)
+    } else if tunnel.is_some() {
+        let remedy = format!("scpctl proxy test sftp://{host}:{port}");
+        Err(Error::Unreachable(texts::no_ssh_server_was_found().colon(&remedy).into()))
+    } else {
+        Err(Error::Unreachable(texts::no_ssh_server_was_found_at(&host, &port).into()))
     }
 }
 

@@ -22,7 +22,7 @@ use crate::engine::Log;
 
 pub(super) const HOUR_MS: u64 = 3600 * 1000;
 /// Tolerated skew between the clocks of servers.
-const CLOCKS_MS: u64 = 60 * 1000;
+const CLOCK_SKEW_MS: u64 = 60 * 1000;
 pub(super) const CHECKPOINT: &str = "-logs";
 pub(super) const MARKER: &str = "-marker";
 
@@ -63,6 +63,24 @@ fn start_of_aside(name: &str) -> Option<u64> {
     match file_of(name).split_once('_') {
         Some((from, _)) => from.parse().ok(),
         None => crate::postgres::history::number(file_of(name)),
+    }
+}
+
+/// States that everything committed before `at` is at or below this log position. Ordered by time first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Checkpoint {
+    at: Timestamp,
+    position: u64,
+}
+
+impl Checkpoint {
+    fn named(name: &str) -> Self {
+        Self { at: time_of(name), position: number_of(name) }
+    }
+
+    /// The checkpoint that the start of a full backup implies.
+    fn before_full(full: &str) -> Self {
+        Self { at: Timestamp(time_of(full).0.saturating_sub(CLOCK_SKEW_MS)), position: number_of(full) }
     }
 }
 
@@ -263,27 +281,30 @@ impl Catalog {
         let (_, first) = *fulls.first().ok_or(Refusal::NoBackup)?;
         let index = fulls.iter().rposition(|(_, done)| to.is_none_or(|to| *done <= to));
         let index = index.ok_or(Refusal::TooEarly { first })?;
+
         let (full, _) = fulls[index];
         let next = fulls.get(index + 1);
         let reach = self.reach(full);
         let last = self.complete_until(full);
-        let checkpoints = self.checkpoints().map(|name| (time_of(name), number_of(name)));
 
         // Count each full backup as an approximate checkpoint, because release 0.2 wrote no other
         // checkpoints.
-        let rough = |full: &str| (Timestamp(time_of(full).0.saturating_sub(CLOCKS_MS)), number_of(full));
-        let proofs = checkpoints.chain(fulls.iter().map(|(full, _)| rough(full)));
-        let (proofs, beyond): (Vec<_>, Vec<_>) = proofs.partition(|(_, number)| *number <= reach);
-        let complete_at = match to {
-            Some(to) => proofs.iter().filter(|(at, _)| *at >= to).min().map(|(_, number)| *number),
-            None => proofs.iter().max().map(|(_, number)| *number),
+        let exact = self.checkpoints().map(Checkpoint::named);
+        let approximate = fulls.iter().map(|(full, _)| Checkpoint::before_full(full));
+        let (reached, beyond): (Vec<Checkpoint>, Vec<Checkpoint>) =
+            exact.chain(approximate).partition(|checkpoint| checkpoint.position <= reach);
+        let proof = match to {
+            Some(to) => reached.iter().filter(|checkpoint| checkpoint.at >= to).min(),
+            None => reached.iter().max(),
         };
+        let complete_at = proof.map(|checkpoint| checkpoint.position);
 
         let limit = if to.is_some() { complete_at.unwrap_or(reach) } else { reach };
         let has_gap = !beyond.is_empty() || self.ranges().last().is_some_and(|(_, end)| *end > reach);
-        let otherwise = match has_gap {
-            true => Refusal::Gap { last, resumes: next.map(|(_, done)| *done) },
-            false => Refusal::PastEnd { last },
+        let otherwise = if has_gap {
+            Refusal::Gap { last, resumes: next.map(|(_, done)| *done) }
+        } else {
+            Refusal::PastEnd { last }
         };
         Ok(Plan { full, logs: self.logs_between(number_of(full), limit), complete_at, otherwise })
     }
@@ -330,7 +351,7 @@ impl Catalog {
         // To cover the whole retention period, keep the last full backup before its start, and all logs
         // since.
         if let Some(base) = self.base(now) {
-            let is_old = |name: &&str| time_of(name).plus_ms(CLOCKS_MS) < time_of(base);
+            let is_old = |name: &&str| time_of(name).plus_ms(CLOCK_SKEW_MS) < time_of(base);
             expired.extend(self.names.iter().map(String::as_str).filter(is_old));
         }
         // Keep one checkpoint per hour, which bounds how much log a restore fetches. Also keep the last
@@ -338,10 +359,10 @@ impl Catalog {
         let checkpoints: Vec<&str> =
             self.checkpoints().filter(|name| current.contains(time_of(name))).collect();
         let ranges = self.clone().within(current).ranges();
-        for pair in checkpoints.windows(2) {
-            let is_same_hour = time_of(pair[0]).0 / HOUR_MS == time_of(pair[1]).0 / HOUR_MS;
-            if is_same_hour && reach(&ranges, number_of(pair[0])) >= number_of(pair[1]) {
-                expired.insert(pair[0]);
+        for &[earlier, later] in checkpoints.array_windows::<2>() {
+            let is_same_hour = time_of(earlier).0 / HOUR_MS == time_of(later).0 / HOUR_MS;
+            if is_same_hour && reach(&ranges, number_of(earlier)) >= number_of(later) {
+                expired.insert(earlier);
             }
         }
 
@@ -354,6 +375,7 @@ impl Catalog {
     }
 }
 
+/// The end of the range that contains `start`, or `start` itself if no range does.
 fn reach(ranges: &[(u64, u64)], start: u64) -> u64 {
     ranges.iter().find(|(from, to)| (*from..=*to).contains(&start)).map_or(start, |(_, to)| *to)
 }

@@ -146,12 +146,7 @@ impl BackupFolders {
     /// directory.
     fn evacuate(&self, disk: DiskId, space: impl Fn(&Path) -> io::Result<Room> + Copy) -> io::Result<()> {
         let dir = self.copies(disk).join(self.name_on_added());
-        let complete = || {
-            let all = unless_lost(names(&dir))?.unwrap_or_default();
-            io::Result::Ok(all.into_iter().filter(|name| !name.ends_with(HALF)).collect::<Vec<_>>())
-        };
-
-        let files = complete()?;
+        let files = complete_files(&dir)?;
         for name in &files {
             let from = dir.join(name);
             let Some(bytes) = unless_lost(fs::metadata(&from))?.map(|metadata| metadata.len()) else {
@@ -170,6 +165,7 @@ impl BackupFolders {
             let copied = fs::copy(&from, &half).and_then(|_| fs::File::open(&half)?.sync_all());
             if let Err(error) = copied.and_then(|()| fs::rename(&half, to.join(name))) {
                 ignore_missing(fs::remove_file(&half))?;
+                // Skip the file only if the original cannot be read any more.
                 let read = fs::File::open(&from).and_then(|mut file| io::copy(&mut file, &mut io::sink()));
                 match unless_lost(read)? {
                     Some(_) => return Err(error),
@@ -188,7 +184,7 @@ impl BackupFolders {
             unless_lost(fs::remove_file(dir.join(name)))?;
         }
 
-        if complete()?.iter().any(|name| !files.contains(name)) {
+        if complete_files(&dir)?.iter().any(|name| !files.contains(name)) {
             return Err(io::Error::other("a backup was stored there meanwhile"));
         }
 
@@ -208,12 +204,20 @@ impl BackupFolders {
     /// Removes all files: now, or when a missing disk returns.
     pub fn remove(&self) -> io::Result<()> {
         added_disk::remove_named(&self.disks(), &self.name_on_added())?;
-        self.disk_ids()
-            .into_iter()
-            .filter(|disk| is_removed(&self.copies(*disk).join(self.name_on_added())))
-            .try_for_each(|disk| ignore_missing(fs::remove_file(self.marker(disk))))?;
+        for disk in self.disk_ids() {
+            if is_removed(&self.copies(disk).join(self.name_on_added())) {
+                ignore_missing(fs::remove_file(self.marker(disk)))?;
+            }
+        }
+
         ignore_missing(fs::remove_dir_all(self.on_system()).and_then(|()| sync_dir(&self.backup_store)))
     }
+}
+
+/// The names in a directory, without those of partial uploads.
+fn complete_files(dir: &Path) -> io::Result<Vec<String>> {
+    let all = unless_lost(names(dir))?.unwrap_or_default();
+    Ok(all.into_iter().filter(|name| !name.ends_with(HALF)).collect())
 }
 
 /// Whether a directory is absent although its disk is mounted.

@@ -99,15 +99,15 @@ impl Keeping {
         // If a gap in the archived log makes new writes unrestorable, take a full backup first. Syncing the
         // backup servers can take hours if a new one needs all files.
         let holders = self.holders().await?;
-        let mut closed = Ok(());
+        let mut gap_closed = Ok(());
         if union(&holders).within(self.site.period).has_open_gap(end) {
-            closed = self.full(&holders).await;
+            gap_closed = self.full(&holders).await;
         }
 
         // Continue after a sync error: a server that rejects files must not prevent a full backup on the
         // other server.
         let mut synced = self.sync(survey).await;
-        closed.map_err(|error| context("a full backup failed", error))?;
+        gap_closed.map_err(|error| context("a full backup failed", error))?;
 
         let holders = self.holders().await?;
         let catalog = union(&holders).within(self.site.period);
@@ -212,12 +212,13 @@ impl Keeping {
         let id = self.site.database;
         let started_at = now();
         let full = name("full", started_at, self.engine.close_logs().await?.end);
-        let (mut near, far) = UnixStream::pair()?;
+        let (mut reader, writer) = UnixStream::pair()?;
 
         let engine = self.engine.clone();
-        let made = tokio::spawn(async move { engine.full(whole(far.into_std()?)?).await });
-        let ended = async { made.await.map_err(io::Error::other)? };
-        self.backup_stores.put(place, id, self.site.backup_keys(), &full, &mut near, ended).await?;
+        let backup = tokio::spawn(async move { engine.full(whole(writer.into_std()?)?).await });
+        let ended = async { backup.await.map_err(io::Error::other)? };
+        self.backup_stores.put(place, id, self.site.backup_keys(), &full, &mut reader, ended).await?;
+
         self.put_name(place, &name("done", now(), started_at.0)).await?;
         tracing::info!(database = %id, node = %place.node, "a full backup is stored");
         self.archive_now.notify_one();

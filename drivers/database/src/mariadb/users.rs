@@ -80,13 +80,10 @@ impl Account<'_> {
     }
 }
 
+/// Runs a query, and returns the values of its column `name`.
 async fn names(client: &Client, statement: &str) -> io::Result<BTreeSet<String>> {
-    Ok(client
-        .ask(&[statement.to_owned()])
-        .await?
-        .iter()
-        .map(|line| column(line, "name").to_owned())
-        .collect())
+    let lines = client.ask(&[statement.to_owned()]).await?;
+    Ok(lines.iter().map(|line| column(line, "name").to_owned()).collect())
 }
 
 /// The statements that install what is missing of the role and the procedures.
@@ -106,9 +103,11 @@ async fn installation(client: &Client) -> io::Result<Vec<String>> {
 fn removals(known: &[(&str, &str)], asked: &EnsureMember) -> Vec<String> {
     let is_removed = |name: &str| !asked.users.keys().any(|user| user.as_str() == name);
     let mut statements = Vec::new();
-    for (name, _) in
-        known.iter().filter(|(name, account)| is_removed(name) && Account(account).has_password())
-    {
+    for (name, account) in known {
+        if !is_removed(name) || !Account(account).has_password() {
+            continue;
+        }
+
         let name = quoted(name);
         statements
             .push(format!("ALTER USER {name}@'%' IDENTIFIED VIA mysql_native_password USING 'invalid'"));
@@ -142,26 +141,27 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember, commits: Commi
     let collate = collation.map(|name| format!(" CHARACTER SET utf8mb4 COLLATE {name}")).unwrap_or_default();
     changes.extend(new.map(|schema| format!("CREATE DATABASE {}{collate}", quoted_name(schema.as_str()))));
 
-    let known = format!(
+    let accounts_query = format!(
         "SELECT CONCAT(User, ' ', Priv) AS name FROM mysql.global_priv
          WHERE Host = '%' AND User <> '{ADMIN}' AND User NOT LIKE '{CONFIRMS}%'"
     );
-
-    let known = names(client, &known).await?;
-    let known: Vec<(&str, &str)> = known.iter().filter_map(|row| row.split_once(' ')).collect();
+    let account_rows = names(client, &accounts_query).await?;
+    let known: Vec<(&str, &str)> = account_rows.iter().filter_map(|row| row.split_once(' ')).collect();
     let granted = names(client, "SELECT CONCAT(User, ' ', Db) AS name FROM mysql.db").await?;
     let read_routines =
         names(client, "SELECT User AS name FROM mysql.tables_priv WHERE Table_name = 'proc'").await?;
 
-    let restricted = format!("SELECT User AS name FROM mysql.roles_mapping WHERE Role = '{RESTRICTED}'");
-    let restricted = names(client, &restricted).await?;
+    let restricted_query =
+        format!("SELECT User AS name FROM mysql.roles_mapping WHERE Role = '{RESTRICTED}'");
+    let restricted = names(client, &restricted_query).await?;
+
     for (user, stored) in users {
         let name = quoted(user.as_str());
         let methods =
             verifiers(stored).map(|verifier| format!("mysql_native_password USING {}", quoted(verifier)));
         let account = format!("USER {name}@'%' IDENTIFIED VIA {}", methods.collect::<Vec<_>>().join(" OR "));
         match known.iter().find(|(listed, _)| *listed == user.as_str()) {
-            Some((_, account)) if Account(account).is_settled(stored) => {}
+            Some((_, json)) if Account(json).is_settled(stored) => {}
             Some(_) => changes.push(format!("ALTER {account} WITH MAX_USER_CONNECTIONS 0 ACCOUNT UNLOCK")),
             None => changes.push(format!("CREATE {account}")),
         }

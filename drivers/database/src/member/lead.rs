@@ -50,13 +50,12 @@ impl RunningMember {
         let has_new_program = self.has_new_program();
         let is_update_due = has_new_program && wanted.others.is_empty() && self.place.is_turn_to_restart();
 
-        if wanted.others.is_empty()
-            || !((has_new_program || self.has_new_root) && all_follow || engine.needs_renewal())
-        {
+        let can_update_by_switchover = (has_new_program || self.has_new_root) && all_follow;
+        if !wanted.others.is_empty() && (can_update_by_switchover || engine.needs_renewal()) {
+            self.request_switchover(engine);
+        } else {
             self.is_outdated = false;
             self.flushing = None;
-        } else {
-            self.request_switchover(engine);
         }
 
         let is_restart_requested = self.should_restart(order, has_followers);
@@ -93,9 +92,9 @@ impl RunningMember {
         self.keep(|note| note.timeline = note.timeline.max(position.timeline))?;
         self.probe(engine, &look);
 
-        let (backup, late) = self.back_up(order).await;
-        let late = late.map(|why| format!("its backup needs attention: {why}"));
-        let updated = (has_new_program && !all_follow).then(|| {
+        let (backup, backup_fault) = self.back_up(order).await;
+        let backup_warning = backup_fault.map(|why| format!("its backup needs attention: {why}"));
+        let update_warning = (has_new_program && !all_follow).then(|| {
             "it runs the version from before the last update, until all replicas follow it".to_owned()
         });
         let unsettled =
@@ -103,7 +102,8 @@ impl RunningMember {
 
         let unlogged = engine.unlogged_table(order);
         self.has_unlogged_tables = unlogged.is_some();
-        let warning = self.watch_disk(engine, order).await?.or(unsettled).or(unlogged).or(late).or(updated);
+        let disk_warning = self.watch_disk(engine, order).await?;
+        let warning = disk_warning.or(unsettled).or(unlogged).or(backup_warning).or(update_warning);
         let warning = warning.or_else(|| engine.advice());
         Ok(MemberRun::Serving { settled: self.settled, warning, level, lost, backup })
     }
@@ -119,12 +119,14 @@ impl RunningMember {
 
     /// Requests a switchover, which the scheduler starts when the replicas are up to date.
     fn request_switchover(&mut self, engine: &dyn Engine) {
-        if self.is_outdated
-            || !(engine.needs_renewal()
-                || self.has_new_root
-                || self.place.is_turn_to_restart()
-                || self.flushing.is_some())
-        {
+        if self.is_outdated {
+            return;
+        }
+        let is_due = engine.needs_renewal()
+            || self.has_new_root
+            || self.place.is_turn_to_restart()
+            || self.flushing.is_some();
+        if !is_due {
             return;
         }
 

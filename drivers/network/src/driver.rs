@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// Number of routers that are processed concurrently. Each mostly waits for programs.
-const AT_ONCE: usize = 4;
+const CONCURRENT_ROUTERS: usize = 4;
 /// Interval at which the node's state is reread in any case, because the kernel does not report changes of
 /// sysctls, proxy ARP entries and WireGuard's peers.
 const READ_EVERY: Duration = Duration::from_secs(30);
@@ -205,22 +205,22 @@ impl Driver {
         let protected = self.node.protect(order)?;
 
         let mut repairs = Vec::new();
-        let mut take = |router, done: Result<Vec<String>, NetworkError>| match done {
+        let mut record = |router, done: Result<Vec<String>, NetworkError>| match done {
             Ok(found) => repairs.extend(found.into_iter().map(|what| Repair { router, what })),
             Err(error) => failures.push(error),
         };
-        take(None, Ok(protected));
-        take(None, self.transport.encrypt(order));
+        record(None, Ok(protected));
+        record(None, self.transport.encrypt(order));
 
         if has_routers {
-            take(None, self.prepare_tunnels(order));
+            record(None, self.prepare_tunnels(order));
         }
 
         let mut refused = BTreeSet::new();
         for (number, router) in &order.routers {
             if let Err(why) = check(*number, router) {
                 refused.insert(*number);
-                take(Some(*number), Err(NetworkError::Order { router: *number, why }));
+                record(Some(*number), Err(NetworkError::Order { router: *number, why }));
             }
         }
 
@@ -229,31 +229,31 @@ impl Driver {
                 let files = files(&self.config, &number.0.to_string());
                 match LiveRouter::open(*number, files, self.transport.layer.clone()) {
                     Ok(router) => drop(self.routers.insert(*number, router)),
-                    Err(error) => take(Some(*number), Err(error)),
+                    Err(error) => record(Some(*number), Err(error)),
                 }
             }
         }
 
-        take(None, self.hand_over(order).map(|()| vec![]));
+        record(None, self.hand_over(order).map(|()| vec![]));
         for (number, done) in self.apply_routers(order, &refused) {
-            take(Some(number), done);
+            record(Some(number), done);
         }
         self.publish();
 
         let routers: BTreeSet<_> = self.routers.keys().copied().collect();
         let served = self.served(order);
-        take(None, self.node.connect(&served, &routers));
-        take(None, self.lans.connect(order, self.config.own_address));
-        take(None, self.lans.claim().map(|()| vec![]));
+        record(None, self.node.connect(&served, &routers));
+        record(None, self.lans.connect(order, self.config.own_address));
+        record(None, self.lans.claim().map(|()| vec![]));
 
         for router in self.routers.values_mut() {
-            take(Some(router.number), router.announce().map(|()| vec![]));
+            record(Some(router.number), router.announce().map(|()| vec![]));
         }
 
         if routers.is_empty() {
-            take(None, self.transport.release());
+            record(None, self.transport.release());
             let needs_rules = needs_rules || self.node.handover.kept_own().is_some();
-            take(None, if needs_rules { self.node.stop_resolver() } else { self.node.leave() });
+            record(None, if needs_rules { self.node.stop_resolver() } else { self.node.leave() });
         }
 
         match failures.len() {
@@ -293,20 +293,23 @@ impl Driver {
     /// Moves the taps of a network that has gained or lost a router to its new namespace. Its guests keep
     /// running.
     fn hand_over(&mut self, order: &NodeNetwork) -> Result<(), NetworkError> {
-        let of_router = |(number, router): (&NetNumber, &Router)| {
-            let segments = router.segments.keys().flat_map(|segment| names::segment_links(*segment));
-            let links = segments.chain(ordered_taps(router));
-            links.map(|link| (link, *number)).collect::<Vec<_>>()
-        };
-
-        let places: BTreeMap<String, NetNumber> = order.routers.iter().flat_map(of_router).collect();
-        let mut came = Vec::new();
-        for router in self.routers.values_mut() {
-            came.extend(router.hand_over(&places)?);
+        let mut places = BTreeMap::new();
+        for (number, router) in &order.routers {
+            let segment_links = router.segments.keys().flat_map(|segment| names::segment_links(*segment));
+            for link in segment_links.chain(ordered_taps(router)) {
+                places.insert(link, *number);
+            }
         }
 
-        for (tap, number) in came {
-            self.routers.get_mut(&number).into_iter().for_each(|router| router.add_tap(&tap));
+        let mut moved_taps = Vec::new();
+        for router in self.routers.values_mut() {
+            moved_taps.extend(router.hand_over(&places)?);
+        }
+
+        for (tap, number) in moved_taps {
+            if let Some(router) = self.routers.get_mut(&number) {
+                router.add_tap(&tap);
+            }
         }
 
         Ok(())
@@ -324,9 +327,9 @@ impl Driver {
         let mut routers: Vec<_> =
             self.routers.values_mut().filter(|router| !refused.contains(&router.number)).collect();
         let mut done = Vec::new();
-        for some in routers.chunks_mut(AT_ONCE) {
+        for chunk in routers.chunks_mut(CONCURRENT_ROUTERS) {
             std::thread::scope(|scope| {
-                let threads: Vec<_> = some
+                let threads: Vec<_> = chunk
                     .iter_mut()
                     .map(|router| {
                         router.set_encryption(order.encryption);
@@ -342,19 +345,26 @@ impl Driver {
         }
 
         for (number, order) in &order.routers {
-            let router = if refused.contains(number) { None } else { self.routers.get_mut(number) };
             // Start the listeners here, because the threads above are outside the Tokio runtime.
-            if let Some(Err(error)) = router.map(|router| router.listen(order, &self.shared.visits)) {
+            if !refused.contains(number)
+                && let Some(router) = self.routers.get_mut(number)
+                && let Err(error) = router.listen(order, &self.shared.visits)
+            {
                 done.push((*number, Err(error)));
             }
         }
 
         self.routers.retain(|number, router| {
-            order.routers.contains_key(number)
-                || !router.remove().unwrap_or_else(|error| {
+            if order.routers.contains_key(number) {
+                return true;
+            }
+            match router.remove() {
+                Ok(is_removed) => !is_removed,
+                Err(error) => {
                     done.push((*number, Err(error)));
-                    false
-                })
+                    true
+                }
+            }
         });
         done
     }

@@ -53,10 +53,17 @@ pub(crate) const TO_ALL: &str = "ether daddr & 01:00:00:00:00:00 == 01:00:00:00:
 pub(crate) struct Lans {
     /// A file that lists the interfaces which this driver made promiscuous. It exists while any network is bridged.
     record: PathBuf,
-    /// The rules that were loaded last, and how `nft` listed them.
-    loaded: Option<(String, String)>,
+    loaded: Option<LoadedRules>,
     /// The bridged VMs of this node, each with the index of its uplink.
     claims: BTreeSet<(u32, VmId, Epoch)>,
+}
+
+/// The rules that were loaded last.
+#[derive(Debug)]
+struct LoadedRules {
+    script: String,
+    /// How `nft` listed the rules afterwards.
+    listing: String,
 }
 
 /// One bridged network on this node.
@@ -149,44 +156,61 @@ impl Lans {
         let recorded = fs::read_to_string(&self.record).ok();
         let before: BTreeSet<&str> = recorded.iter().flat_map(|text| text.lines()).collect();
         let used: BTreeSet<&str> = attachments.iter().map(|attachment| attachment.uplink.name()).collect();
-        let set = |row: &LinkRow, word: &str| format!("link set dev {} promisc {word}", row.name());
-        let old = rows.iter().filter(|row| before.contains(row.name()) && !used.contains(row.name()));
-        tools::batch("ip", &old.map(|row| set(row, "off")).collect::<Vec<_>>())?;
 
-        let new: Vec<_> =
-            rows.iter().filter(|row| used.contains(row.name()) && !row.has_flag("PROMISC")).collect();
-        let ours: BTreeSet<&str> =
-            before.intersection(&used).copied().chain(new.iter().map(|row| row.name())).collect();
-        let text =
-            (!used.is_empty()).then(|| ours.iter().map(|name| format!("{name}\n")).collect::<String>());
-        let stored = match &text {
-            _ if text == recorded => Ok(()),
-            Some(text) => scp_host::file::write_private(&self.record, text),
-            None => fs::remove_file(&self.record),
-        };
+        let unused = rows.iter().filter(|row| before.contains(row.name()) && !used.contains(row.name()));
+        let turn_off: Vec<String> =
+            unused.map(|row| format!("link set dev {} promisc off", row.name())).collect();
+        tools::batch("ip", &turn_off)?;
 
-        stored.map_err(|error| NetworkError::file(&self.record, &error))?;
-        tools::batch("ip", &new.into_iter().map(|row| set(row, "on")).collect::<Vec<_>>())
+        let lacking = rows.iter().filter(|row| used.contains(row.name()) && !row.has_flag("PROMISC"));
+        let added: Vec<&str> = lacking.map(LinkRow::name).collect();
+        let mut ours: BTreeSet<&str> = before.intersection(&used).copied().collect();
+        ours.extend(added.iter().copied());
+
+        let text: Option<String> =
+            if used.is_empty() { None } else { Some(ours.iter().map(|name| format!("{name}\n")).collect()) };
+        if text != recorded {
+            let stored = match &text {
+                Some(text) => scp_host::file::write_private(&self.record, text),
+                None => fs::remove_file(&self.record),
+            };
+            stored.map_err(|error| NetworkError::file(&self.record, &error))?;
+        }
+
+        let turn_on: Vec<String> =
+            added.iter().map(|name| format!("link set dev {name} promisc on")).collect();
+        tools::batch("ip", &turn_on)
     }
 
     /// Replaces the rules atomically, if they differ. Returns whether another program had changed them.
     fn load(&mut self, wanted: String) -> Result<bool, NetworkError> {
-        // `-t` omits the entries of `superseded`, which the kernel adds.
-        let list =
-            || tools::run("nft", &["-s", "-t", "list", "table", "netdev", "scp"], "").unwrap_or_default();
-        let same = self.loaded.take().filter(|(text, _)| *text == wanted);
-        if same.as_ref().is_some_and(|(_, listing)| *listing == list()) {
-            self.loaded = same;
-            return Ok(false);
+        let mut was_changed = false;
+        if let Some(loaded) = self.loaded.take()
+            && loaded.script == wanted
+        {
+            if loaded.listing == list_rules() {
+                self.loaded = Some(loaded);
+                return Ok(false);
+            }
+            was_changed = true;
         }
 
         tools::run("nft", &["-f", "-"], &wanted)?;
-        self.loaded = Some((wanted, list()));
-        Ok(same.is_some())
+        self.loaded = Some(LoadedRules { script: wanted, listing: list_rules() });
+        Ok(was_changed)
     }
 }
 
+fn list_rules() -> String {
+    // `-t` omits the entries of `superseded`, which the kernel adds.
+    tools::run("nft", &["-s", "-t", "list", "table", "netdev", "scp"], "").unwrap_or_default()
+}
+
 impl Attachment<'_> {
+    fn guest_macs(&self) -> impl Iterator<Item = String> {
+        enabled_ports(self.router).map(|port| names::mac(port.mac))
+    }
+
     /// Installs tc filters that deliver to the server the guests' frames for it, and their ARP broadcasts. This needs
     /// tc, because nftables cannot inject a frame into an interface's ingress. All other frames are left to nftables,
     /// because a frame that tc redirects skips the egress hook. Returns whether anything had to change.
@@ -208,9 +232,9 @@ impl Attachment<'_> {
         tools::batch("ip", &[format!("link set dev {link} down addrgenmode none")])?;
         let mut lines =
             ["replace", "del", "add"].map(|verb| format!("qdisc {verb} dev {link} ingress")).to_vec();
-        lines.extend((1..).zip(filters).map(|(priority, filter)| {
-            format!("filter add dev {link} ingress pref {priority} {filter} dev {uplink}")
-        }));
+        for (priority, filter) in (1..).zip(filters) {
+            lines.push(format!("filter add dev {link} ingress pref {priority} {filter} dev {uplink}"));
+        }
         tools::batch("tc", &lines)?;
 
         // Give the link the uplink's MAC, so that the kernel treats guests' frames for the server as addressed to this host.
@@ -230,19 +254,27 @@ pub(crate) fn enabled_ports(router: &Router) -> impl Iterator<Item = &LocalPort>
 /// The MAC of each port on this node, with its VM and that VM's epoch.
 fn placed(router: &Router) -> impl Iterator<Item = (Mac, VmId, Epoch)> {
     let ports = router.segments.values().flat_map(|segment| &segment.here);
-    ports.filter_map(move |port| Some((port.mac, port.vm?, *router.lan.as_ref()?.epochs.get(&port.vm?)?)))
+    ports.filter_map(move |port| {
+        let vm = port.vm?;
+        let epoch = router.lan.as_ref()?.epochs.get(&vm)?;
+        Some((port.mac, vm, *epoch))
+    })
 }
 
 /// Builds the chain that marks a local VM on one uplink as superseded when another node's claim frame has a later epoch for it.
 fn claims_chain(index: u32, attachments: &[&Attachment<'_>]) -> String {
-    let rules =
-        attachments.iter().flat_map(|attachment| placed(attachment.router)).map(|(mac, vm, epoch)| {
-            let is_later = format!("@nh,0,128 {:#x} @nh,128,64 > {}", vm.0.as_u128(), epoch.0);
-            // Write the VM's MAC into the frame and add it to the set from there, because nft 1.0.6 cannot list a
-            // rule that adds a constant key.
-            format!("{is_later} ether saddr set {} update @superseded {{ ether saddr }}", names::mac(mac))
-        });
-    format!("chain claims_{index} {{\n{}\n}}", rules.collect::<Vec<_>>().join("\n"))
+    let mut rules = Vec::new();
+    for (mac, vm, epoch) in attachments.iter().flat_map(|attachment| placed(attachment.router)) {
+        let is_later = format!("@nh,0,128 {:#x} @nh,128,64 > {}", vm.0.as_u128(), epoch.0);
+        // Write the VM's MAC into the frame and add it to the set from there, because nft 1.0.6 cannot list a
+        // rule that adds a constant key.
+        rules.push(format!(
+            "{is_later} ether saddr set {} update @superseded {{ ether saddr }}",
+            names::mac(mac)
+        ));
+    }
+
+    format!("chain claims_{index} {{\n{}\n}}", rules.join("\n"))
 }
 
 fn addresses(port: &LocalPort) -> impl Iterator<Item = IpAddr> {
@@ -262,55 +294,90 @@ fn rules(attachments: &[Attachment<'_>]) -> String {
         by_uplink.entry((attachment.uplink.index(), attachment.uplink.name())).or_default().push(attachment);
     }
 
-    let macs = |attachment: &Attachment<'_>| {
-        enabled_ports(attachment.router).map(|port| names::mac(port.mac)).collect::<Vec<_>>()
-    };
     let mut lines = vec![format!("{REMOVE_RULES}table netdev scp {{\n{SUPERSEDED}")];
     for ((index, uplink), attachments) in by_uplink {
         lines.push(claims_chain(index, &attachments));
-        // Handle only untagged IPv4 and ARP frames. Tagged frames belong to the uplink's VLANs.
-        lines.push(format!("chain to_guests_{index} {{\nether type != {{ ip, arp }} accept"));
-        lines.push("ether daddr @superseded accept".into());
-
+        lines.extend(to_guests_chain(index, &attachments));
+        lines.extend(uplink_chains(index, uplink, &attachments));
         for attachment in &attachments {
-            let to = format!("to \"{}\"", attachment.link.name());
-            // Put the link's index in the text, so that the rules are reloaded when the link is recreated.
-            // Loaded rules refer to a link by its index.
-            lines.push(format!("# link {}", attachment.link.index()));
-
-            let ends = enabled_ports(attachment.router)
-                .flat_map(|port| addresses(port).map(|at| format!("{} . {at}", names::mac(port.mac))));
-            lines.extend(with_set(&format!("ether type ip ether daddr . ip daddr {{}} fwd {to}"), ends));
-            lines.extend(with_set(
-                &format!("ether type arp ether daddr {{}} dup {to}"),
-                macs(attachment).into_iter(),
-            ));
-            lines.push(format!("{TO_ALL} dup {to}"));
+            lines.push(from_link_chain(attachment.link.name(), uplink));
         }
-
-        let hook = |name: &str| {
-            format!(
-                "}}\nchain {name}_{index} {{\ntype filter hook {name} device \"{uplink}\" priority 0; policy accept;"
-            )
-        };
-
-        let jump = format!("jump to_guests_{index}");
-        lines.extend([hook("egress"), jump.clone(), hook("ingress")]);
-        lines.push(format!("ether type {CLAIM_TYPE:#x} jump claims_{index}"));
-
-        // Skip frames from this node's guests, because the egress hook has already distributed them.
-        lines.extend(with_set(
-            "ether saddr {} accept",
-            attachments.iter().flat_map(|attachment| macs(attachment)),
-        ));
-        lines.extend([jump, "}".into()]);
-        lines.extend(attachments.iter().map(|attachment| attachment.link.name()).map(|link| {
-            let hook = format!("type filter hook ingress device \"{link}\" priority 0; policy drop;");
-            format!("chain from_{link} {{\n{hook}\nether saddr != @superseded fwd to \"{uplink}\"\n}}")
-        }));
     }
 
     lines.join("\n") + "\n}\n"
+}
+
+/// The lines of the chain that passes an uplink's frames to the guests for which they are meant.
+fn to_guests_chain(index: u32, attachments: &[&Attachment<'_>]) -> Vec<String> {
+    let mut lines = vec![
+        format!("chain to_guests_{index} {{"),
+        // Handle only untagged IPv4 and ARP frames. Tagged frames belong to the uplink's VLANs.
+        "ether type != { ip, arp } accept".to_owned(),
+        "ether daddr @superseded accept".to_owned(),
+    ];
+
+    for attachment in attachments {
+        let to_link = format!("to \"{}\"", attachment.link.name());
+        // Put the link's index in the text, so that the rules are reloaded when the link is recreated.
+        // Loaded rules refer to a link by its index.
+        lines.push(format!("# link {}", attachment.link.index()));
+
+        let destinations = enabled_ports(attachment.router)
+            .flat_map(|port| addresses(port).map(|address| format!("{} . {address}", names::mac(port.mac))));
+        lines.extend(with_set(
+            &format!("ether type ip ether daddr . ip daddr {{}} fwd {to_link}"),
+            destinations,
+        ));
+        lines.extend(with_set(
+            &format!("ether type arp ether daddr {{}} dup {to_link}"),
+            attachment.guest_macs(),
+        ));
+        lines.push(format!("{TO_ALL} dup {to_link}"));
+    }
+
+    lines.push("}".into());
+    lines
+}
+
+/// The lines of the two chains that are hooked to an uplink: egress and ingress.
+fn uplink_chains(index: u32, uplink: &str, attachments: &[&Attachment<'_>]) -> Vec<String> {
+    let chain_start = |hook: &str| {
+        format!(
+            "chain {hook}_{index} {{\ntype filter hook {hook} device \"{uplink}\" priority 0; policy accept;"
+        )
+    };
+    let to_guests = format!("jump to_guests_{index}");
+    let mut lines = vec![chain_start("egress"), to_guests.clone(), "}".into()];
+
+    lines.push(chain_start("ingress"));
+    lines.push(format!("ether type {CLAIM_TYPE:#x} jump claims_{index}"));
+    // Skip frames from this node's guests, because the egress hook has already distributed them.
+    let guest_macs = attachments.iter().flat_map(|attachment| attachment.guest_macs());
+    lines.extend(with_set("ether saddr {} accept", guest_macs));
+    lines.extend([to_guests, "}".into()]);
+    lines
+}
+
+/// The chain that sends the frames of a router's link to the uplink, except those of superseded VMs.
+fn from_link_chain(link: &str, uplink: &str) -> String {
+    let hook = format!("type filter hook ingress device \"{link}\" priority 0; policy drop;");
+    format!("chain from_{link} {{\n{hook}\nether saddr != @superseded fwd to \"{uplink}\"\n}}")
+}
+
+/// The addresses of the servers and gateways, which no bridged guest may take.
+fn reserved_addresses(order: &NodeNetwork) -> BTreeSet<IpAddr> {
+    let mut reserved = BTreeSet::new();
+    for router in order.routers.values() {
+        let Some(lan) = &router.lan else { continue };
+        reserved.extend(lan.servers.iter().copied());
+
+        let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
+        let with_gateway = subnets.filter(|subnet| !subnet.options.has_no_gateway);
+        reserved.extend(with_gateway.map(|subnet| subnet.gateway));
+    }
+
+    reserved.extend(order.uplinks.iter().filter_map(|uplink| uplink.gateway.map(IpAddr::V4)));
+    reserved
 }
 
 /// Disables the bridged ports that would take the address of a server or a gateway. Returns the resulting
@@ -321,27 +388,21 @@ pub(crate) fn screen(order: &NodeNetwork) -> Result<(Cow<'_, NodeNetwork>, Vec<N
         return Ok((Cow::Borrowed(order), vec![]));
     }
 
-    let bridged = || order.routers.values().filter_map(|router| Some((router, router.lan.as_ref()?)));
-    let subnets =
-        bridged().flat_map(|(router, _)| router.segments.values()).flat_map(|segment| &segment.subnets);
-    let gateways = subnets.filter(|subnet| !subnet.options.has_no_gateway).map(|subnet| subnet.gateway);
-    let mut vital: BTreeSet<IpAddr> = bridged().flat_map(|(_, lan)| lan.servers.iter().copied()).collect();
-    vital.extend(gateways.chain(order.uplinks.iter().filter_map(|uplink| uplink.gateway.map(IpAddr::V4))));
-
+    let reserved = reserved_addresses(order);
     let mut macs: BTreeSet<String> = seen::links()?.iter().filter_map(LinkRow::mac).map(names::mac).collect();
-    macs.extend(seen::neighbour_macs(&vital)?);
+    macs.extend(seen::neighbour_macs(&reserved)?);
 
     let mut order = order.clone();
     let mut errors = Vec::new();
 
-    let segments = order
-        .routers
-        .values_mut()
-        .filter(|router| router.lan.is_some())
-        .flat_map(|router| router.segments.values_mut());
+    let bridged = order.routers.values_mut().filter(|router| router.lan.is_some());
+    let segments = bridged.flat_map(|router| router.segments.values_mut());
     for port in segments.flat_map(|segment| &mut segment.here).filter(|port| !port.filter.is_disabled) {
-        let address = addresses(port).find(|at| vital.contains(at)).map(|at| at.to_string());
-        if let Some(address) = address.or_else(|| macs.get(&names::mac(port.mac)).cloned()) {
+        let conflict = match addresses(port).find(|address| reserved.contains(address)) {
+            Some(address) => Some(address.to_string()),
+            None => macs.get(&names::mac(port.mac)).cloned(),
+        };
+        if let Some(address) = conflict {
             port.filter.is_disabled = true;
             errors.push(NetworkError::Impostor { port: port.id, address });
         }
@@ -352,12 +413,13 @@ pub(crate) fn screen(order: &NodeNetwork) -> Result<(Cow<'_, NodeNetwork>, Vec<N
 
 /// Each port's own IPv4 addresses, if its guest is plugged in.
 pub(crate) fn hosts(router: &Router, taps: &BTreeSet<String>) -> BTreeSet<(Mac, std::net::Ipv4Addr)> {
-    let ports = enabled_ports(router).filter(|port| taps.contains(&names::tap(port.id)));
-    let hosts = ports.flat_map(|port| {
-        port.addresses.iter().filter_map(|at| match at {
-            IpAddr::V4(at) => Some((port.mac, *at)),
-            IpAddr::V6(_) => None,
-        })
-    });
-    hosts.collect()
+    let mut hosts = BTreeSet::new();
+    for port in enabled_ports(router).filter(|port| taps.contains(&names::tap(port.id))) {
+        for address in &port.addresses {
+            if let IpAddr::V4(address) = address {
+                hosts.insert((port.mac, *address));
+            }
+        }
+    }
+    hosts
 }

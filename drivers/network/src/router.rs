@@ -65,26 +65,13 @@ impl LiveRouter {
     ) -> Result<Self, NetworkError> {
         let dnsmasq = Dnsmasq::new(files);
         let name = names::namespace(number);
-        let nameless = || {
+        let of_dnsmasq = || {
             let (pid, _) = dnsmasq.process()?;
             Namespace::of_process(pid).ok()
         };
-        let namespace = match Namespace::open(&name).ok().or_else(nameless) {
+        let namespace = match Namespace::open(&name).ok().or_else(of_dnsmasq) {
             Some(namespace) => namespace,
-            None => {
-                let path = Path::new(NAMES).join(&name);
-                // A stale name without a namespace would prevent creating a new one.
-                if path.exists() {
-                    fs::remove_file(&path).map_err(|error| NetworkError::file(&path, &error))?;
-                }
-                tools::run("ip", &["netns", "add", &name], "")?;
-                let new = Namespace::open(&name).map_err(|error| NetworkError::namespace(&name, &error))?;
-
-                // Apply the sysctls before taps are moved into the namespace, or the taps would generate IPv6 addresses.
-                let set = |(name, value): &(&str, &str)| settings::ensure(name, value).map(drop);
-                inside(number, &new, || settings::ROUTER.iter().try_for_each(set))?;
-                new
-            }
+            None => create_namespace(number, &name)?,
         };
 
         let watch = inside(number, &namespace, || {
@@ -140,8 +127,8 @@ impl LiveRouter {
         let is_known = self.known.is_some() && self.order.is_some();
         let is_new = self.order.as_ref() != Some(order);
         let news = self.watch.news();
-        let is_due = self.unread >= UNREAD_MAX;
-        self.unread = if is_due { 0 } else { self.unread + 1 };
+        let is_full_read_due = self.unread >= UNREAD_MAX;
+        self.unread = if is_full_read_due { 0 } else { self.unread + 1 };
 
         let mut touched = self.inside(|| {
             let mut touched = Vec::new();
@@ -153,33 +140,33 @@ impl LiveRouter {
             Ok(touched)
         })?;
 
-        let since = match (news.rules, is_due) {
+        let since = match (news.rules, is_full_read_due) {
             (true, _) => Since::Touched,
             (false, true) => Since::Unknown,
             (false, false) => Since::Untouched,
         };
 
         // Load the rules before any link, so that no traffic passes unfiltered.
-        if (!is_known || is_new || since != Since::Untouched) && self.filter(order, node, since)? {
+        if (!is_known || is_new || since != Since::Untouched) && self.apply_rules(order, node, since)? {
             touched.push("rules were changed".into());
         }
 
         // While a tap remains that is not in the desired state, reread the links to find out whether its guest has closed it.
-        let is_left = |known: &Links| !known.ports().is_subset(&ordered_taps(order));
-        let is_read = news.links || is_due || self.known.as_ref().is_some_and(is_left);
+        let has_leftover_tap = |known: &Links| !known.ports().is_subset(&ordered_taps(order));
+        let must_reread = news.links || is_full_read_due || self.known.as_ref().is_some_and(has_leftover_tap);
 
-        if !is_known || is_due {
+        if !is_known || is_full_read_due {
             // dnsmasq's health check uses the loopback interface.
             self.inside(|| tools::batch("ip", &["link set dev lo up".into()]))?;
         }
-        if !is_known || is_new || is_read {
-            touched.extend(self.connect(order, node, is_read)?);
+        if !is_known || is_new || must_reread {
+            touched.extend(self.connect(order, node, must_reread)?);
         }
 
         // Discard the notifications of our own changes. If that hides another program's change, the periodic
         // reread finds it within a minute.
         self.watch.news();
-        touched.extend(self.serve(order, node)?.map(|failure| format!("dnsmasq {failure}")));
+        touched.extend(self.ensure_dnsmasq(order, node)?.map(|failure| format!("dnsmasq {failure}")));
 
         if !order.shared.is_empty() {
             let presence = &mut self.presence;
@@ -192,7 +179,7 @@ impl LiveRouter {
     }
 
     /// Applies the desired firewall rules, and returns whether another program had changed them.
-    fn filter(&mut self, order: &Router, node: IpAddr, since: Since) -> Result<bool, NetworkError> {
+    fn apply_rules(&mut self, order: &Router, node: IpAddr, since: Since) -> Result<bool, NetworkError> {
         let wanted = rules::router::rules(order, self.mtu(order, node));
 
         // Check whether another node may have been forwarding this router's ports. Connections that came
@@ -211,11 +198,16 @@ impl LiveRouter {
         })
     }
 
-    /// Applies the desired links, and returns what another program had done to them. With `is_read`, the
+    /// Applies the desired links, and returns what another program had done to them. With `must_reread`, the
     /// links are reread even if they are known.
-    fn connect(&mut self, order: &Router, node: IpAddr, is_read: bool) -> Result<Vec<String>, NetworkError> {
+    fn connect(
+        &mut self,
+        order: &Router,
+        node: IpAddr,
+        must_reread: bool,
+    ) -> Result<Vec<String>, NetworkError> {
         let (repairs, mut seen) = match self.known.take() {
-            Some(known) if !is_read => (vec![], known),
+            Some(known) if !must_reread => (vec![], known),
             known => {
                 let seen = self.inside(|| seen::router_links(self.number, &*self.tunnels))?;
                 (known.map(|known| known.differences(&seen)).unwrap_or_default(), seen)
@@ -247,7 +239,7 @@ impl LiveRouter {
     }
 
     /// Runs DHCP and DNS. Returns the reason if dnsmasq had to be replaced.
-    fn serve(&mut self, order: &Router, node: IpAddr) -> Result<Option<Failure>, NetworkError> {
+    fn ensure_dnsmasq(&mut self, order: &Router, node: IpAddr) -> Result<Option<Failure>, NetworkError> {
         if order.segments.is_empty() {
             return self.dnsmasq.remove().map(|()| None);
         }
@@ -332,24 +324,39 @@ impl LiveRouter {
         }
 
         let known = self.known.as_ref().expect("it was read above");
-        let elsewhere = |name: &String| places.get(name).copied().filter(|place| *place != self.number);
-        let gone: Vec<_> =
-            known.links.keys().filter_map(|name| Some((name.clone(), elsewhere(name)?))).collect();
-        let (taps, others): (Vec<_>, Vec<_>) = gone.into_iter().partition(|(name, _)| names::is_tap(name));
+        let mut taps = Vec::new();
+        let mut tunnels = Vec::new();
+        let mut bridges = Vec::new();
+        for (name, link) in &known.links {
+            let Some(&owner) = places.get(name) else { continue };
+            if owner == self.number {
+                continue;
+            }
+
+            if names::is_tap(name) {
+                taps.push((name.clone(), owner));
+            } else if matches!(link.kind, Kind::Tunnel(_)) {
+                tunnels.push(name.clone());
+            } else {
+                bridges.push(name.clone());
+            }
+        }
+
+        let leaving: BTreeSet<String> = taps.iter().map(|(name, _)| name.clone()).collect();
         let moves: Vec<_> = taps
             .iter()
             .map(|(name, to)| format!("link set dev {name} netns {}", names::namespace(*to)))
             .collect();
-
-        let is_tunnel = |name: &String| matches!(known.links[name].kind, Kind::Tunnel(_));
-        let (tunnels, bridges): (Vec<_>, Vec<_>) =
-            others.iter().map(|(name, _)| name.clone()).partition(is_tunnel);
-        let steps: Vec<_> = bridges.iter().map(|name| format!("link del dev {name}")).collect();
-        let leaving = taps.iter().map(|(name, _)| name.clone()).collect();
+        let deletions: Vec<_> = bridges.iter().map(|name| format!("link del dev {name}")).collect();
         self.inside(|| {
-            clear_taps(&leaving, &moves).and(tools::batch("ip", &steps)).and(self.tunnels.remove(&tunnels))
+            clear_taps(&leaving, &moves)
+                .and(tools::batch("ip", &deletions))
+                .and(self.tunnels.remove(&tunnels))
         })?;
-        taps.iter().chain(&others).for_each(|(name, _)| self.forget(name));
+
+        for name in leaving.iter().chain(&tunnels).chain(&bridges) {
+            self.forget(name);
+        }
         Ok(taps)
     }
 
@@ -426,6 +433,21 @@ impl LiveRouter {
         tools::run("ip", &["netns", "del", &names::namespace(self.number)], "")?;
         Ok(true)
     }
+}
+
+fn create_namespace(number: NetNumber, name: &str) -> Result<Namespace, NetworkError> {
+    let path = Path::new(NAMES).join(name);
+    // A stale name without a namespace would prevent creating a new one.
+    if path.exists() {
+        fs::remove_file(&path).map_err(|error| NetworkError::file(&path, &error))?;
+    }
+    tools::run("ip", &["netns", "add", name], "")?;
+    let namespace = Namespace::open(name).map_err(|error| NetworkError::namespace(name, &error))?;
+
+    // Apply the sysctls before taps are moved into the namespace, or the taps would generate IPv6 addresses.
+    let set = |(name, value): &(&str, &str)| settings::ensure(name, value).map(drop);
+    inside(number, &namespace, || settings::ROUTER.iter().try_for_each(set))?;
+    Ok(namespace)
 }
 
 /// The taps of the router's ports on this node, including arriving ones.

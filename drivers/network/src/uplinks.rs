@@ -30,11 +30,14 @@ impl Found {
     pub(crate) fn of(order: &NodeNetwork, rows: &[LinkRow], own: IpAddr) -> Self {
         let mut found = Self::default();
         for uplink in &order.uplinks {
-            let device = device(uplink, rows, own).map(|(name, vlan)| {
-                found.vlans.extend(vlan.map(|vlan| (name.clone(), vlan)));
-                name
-            });
-            found.devices.push(device);
+            let Some((name, vlan)) = device(uplink, rows, own) else {
+                found.devices.push(None);
+                continue;
+            };
+            if let Some(vlan) = vlan {
+                found.vlans.insert(name.clone(), vlan);
+            }
+            found.devices.push(Some(name));
         }
         found
     }
@@ -44,8 +47,8 @@ impl Found {
         let used = order.routers.values().flat_map(Router::answered);
         let own = order.own.iter().map(|own| (own.address, own.uplink));
         let used = used.map(|floating| (floating.address, floating.uplink)).chain(own);
-        let homeless = used.filter(|(_, uplink)| self.device(*uplink).is_none());
-        let Some((address, uplink)) = homeless.min() else { return Ok(()) };
+        let without_device = used.filter(|(_, uplink)| self.device(*uplink).is_none());
+        let Some((address, uplink)) = without_device.min() else { return Ok(()) };
         let interface = order.uplinks.get(uplink).and_then(|uplink| uplink.interface.clone());
         Err(NetworkError::NoUplink { address, interface })
     }
@@ -58,9 +61,19 @@ impl Found {
     ) -> Result<Option<NetworkError>, NetworkError> {
         let rows = seen::links()?;
         let mut refused = None;
-        for (name, link) in self.vlans.iter().filter(|(name, _)| rows.iter().all(|row| row.name() != *name)) {
-            self.devices.iter_mut().for_each(|device| drop(device.take_if(|device| device == name)));
-            if let (Some(_), Kind::Vlan { id, on }) = (wanted.links.remove(name), link.kind.clone()) {
+        for (name, link) in &self.vlans {
+            if rows.iter().any(|row| row.name() == *name) {
+                continue;
+            }
+
+            for device in &mut self.devices {
+                if device.as_ref() == Some(name) {
+                    *device = None;
+                }
+            }
+
+            let was_wanted = wanted.links.remove(name).is_some();
+            if was_wanted && let Kind::Vlan { id, on } = link.kind.clone() {
                 refused = Some(NetworkError::NoVlan { id, interface: on, why: error.to_string() });
             }
         }
@@ -88,9 +101,9 @@ fn device(uplink: &Uplink, rows: &[LinkRow], own: IpAddr) -> Option<(String, Opt
     let base = rows.iter().find(is_base).filter(|row| names::is_interface(row.name()))?;
     let Some(id) = uplink.vlan else { return Some((base.name().into(), None)) };
 
-    let is_it = |row: &&LinkRow| row.vlan() == Some((id, base.name()));
+    let is_wanted_vlan = |row: &&LinkRow| row.vlan() == Some((id, base.name()));
     let is_ours = |name: &str| name.starts_with(names::VLAN_PREFIX);
-    match rows.iter().find(is_it) {
+    match rows.iter().find(is_wanted_vlan) {
         Some(row) if !is_ours(row.name()) => Some((row.name().into(), None)),
         Some(_) | None => {
             let kind = Kind::Vlan { id, on: base.name().into() };
@@ -124,14 +137,14 @@ pub(crate) fn open_up(
     let recorded = fs::read_to_string(&record).unwrap_or_default();
     let before: BTreeSet<String> = recorded.lines().map(Into::into).collect();
     let is_uplink = |row: &LinkRow| devices.iter().flatten().any(|device| device == row.name());
-    let is_servers = |row: &&LinkRow| {
+    let belongs_to_server = |row: &&LinkRow| {
         let has_address = row.addresses().any(|(address, _)| address.is_ipv4());
         !row.is_internal() && names::is_interface(row.name()) && (has_address || is_uplink(row))
     };
 
     let setting = |name: &str| format!("ipv4/conf/{name}/forwarding");
     let mut opened = BTreeSet::new();
-    for row in rows.iter().filter(is_servers) {
+    for row in rows.iter().filter(belongs_to_server) {
         if before.contains(row.name()) || !settings::is(&setting(row.name()), "1")? {
             opened.insert(row.name().to_string());
         }

@@ -50,7 +50,7 @@ impl NodeSide {
         self.services = services;
 
         let mut staying: BTreeSet<Ipv4Addr> = ordered.into_keys().chain(self.handover.kept()).collect();
-        staying.retain(|address| ended.iter().all(|(over, _)| over != address));
+        staying.retain(|address| ended.iter().all(|(ended_address, _)| ended_address != address));
         self.remove_own_except(&staying)?;
         let known = self.claims.known().into_iter().chain(self.handover.kept());
         let gone: BTreeSet<Ipv4Addr> = known.filter(|address| !staying.contains(address)).collect();
@@ -67,10 +67,9 @@ impl NodeSide {
     /// Removes the local routes that no longer belong to the server's own floating IP.
     fn remove_own_except(&mut self, staying: &BTreeSet<Ipv4Addr>) -> Result<(), NetworkError> {
         let mut locals = seen::locals()?;
-        for own in
-            self.own.iter().chain(self.handover.kept_own()).filter(|own| staying.contains(&own.address))
-        {
-            locals.remove(&floating::local_route(own.address));
+        let own_addresses = self.own.iter().chain(self.handover.kept_own()).map(|own| own.address);
+        for address in own_addresses.filter(|address| staying.contains(address)) {
+            locals.remove(&floating::local_route(address));
         }
         tools::batch("ip", &changes(Verbs::ROUTE, &Entries::new(), &locals))?;
 

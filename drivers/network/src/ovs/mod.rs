@@ -67,10 +67,29 @@ pub struct Ovs {
     options: OvsOptions,
     /// The back end in use, which is set once a datapath has been usable.
     back_end: OnceLock<TunnelBackEnd>,
-    /// The underlay that the bridge was set up for, and the bridge's listing afterwards.
-    prepared: Mutex<Option<(Underlay, String)>>,
+    prepared: Mutex<Option<PreparedBridge>>,
     /// Why the last [`TunnelLayer::prepare`] got no answer.
     outage: Mutex<Option<Missing>>,
+}
+
+/// The result of the last [`TunnelLayer::prepare`].
+#[derive(Debug)]
+struct PreparedBridge {
+    /// The underlay that the bridge was set up for.
+    underlay: Underlay,
+    /// The bridge's [`listing`] afterwards.
+    listing: String,
+}
+
+/// Whether the tunnels' port exists with the number that the flows use.
+fn has_vxlan_port() -> Result<bool, NetworkError> {
+    let number = vsctl(&format!("--if-exists get interface {VXLAN} ofport"))?;
+    Ok(number.trim() == flows::VXLAN_PORT.to_string())
+}
+
+/// Whether an interface is a bridge of the userspace datapath.
+fn is_userspace_bridge(name: &str) -> bool {
+    vsctl(&format!("--if-exists get bridge {name} datapath_type")).is_ok_and(|kind| kind.trim() == "netdev")
 }
 
 /// Runs `ovs-vsctl`. `commands` are separated by `--`, and contain no text with spaces.
@@ -188,7 +207,10 @@ impl Ovs {
     /// Fails early in an outage, or each tool call for each router would wait for the hung daemon.
     fn check_outage(&self) -> Result<(), NetworkError> {
         let outage = lock(&self.outage).clone();
-        outage.map(NetworkError::Lacks).map_or(Ok(()), Err)
+        match outage {
+            Some(missing) => Err(NetworkError::Lacks(missing)),
+            None => Ok(()),
+        }
     }
 
     fn datapath(&self) -> Result<TunnelBackEnd, Missing> {
@@ -199,9 +221,7 @@ impl Ovs {
         check_running()?;
         let rows = seen::links().unwrap_or_default();
         let device = rows.iter().find(|row| row.addresses().any(|(address, _)| address == self.local));
-        let datapath =
-            device.map(|row| vsctl(&format!("--if-exists get bridge {} datapath_type", row.name())));
-        let found = if datapath.is_some_and(|result| result.is_ok_and(|kind| kind.trim() == "netdev")) {
+        let found = if device.is_some_and(|row| is_userspace_bridge(row.name())) {
             // Require ethtool to turn off checksum offload on the routers' links, because the userspace
             // datapath does not complete checksums.
             tools::run("ethtool", &["--version"], "").map_err(|_| missing::program("ethtool", "ethtool"))?;
@@ -226,12 +246,7 @@ impl Ovs {
             close_early_datapath()?;
         }
 
-        let has_port = || {
-            let found = vsctl(&format!("--if-exists get interface {VXLAN} ofport"))?;
-            Ok::<_, NetworkError>(found.trim() == number.to_string())
-        };
-
-        if !has_port()? {
+        if !has_vxlan_port()? {
             // Delete the port so that it is recreated, because Open vSwitch does not retry a port that
             // failed.
             vsctl(&format!("--if-exists del-port {VXLAN}"))?;
@@ -253,27 +268,27 @@ impl Ovs {
 
         // Change the flows after the mirror: Open vSwitch 3.1 applies a mirror to running connections only
         // when flows change.
-        change_flows(&flows::admit(&if is_blocked { BTreeSet::new() } else { underlay.members.clone() }))?;
+        let admitted = if is_blocked { BTreeSet::new() } else { underlay.members.clone() };
+        change_flows(&flows::admit(&admitted))?;
         monitored?;
 
-        match has_port()? {
-            true => Ok(()),
-            false => Err(NetworkError::Tool {
+        if !has_vxlan_port()? {
+            return Err(NetworkError::Tool {
                 program: "ovs-vsctl".into(),
                 why: format!(
                     "UDP port {TUNNEL_PORT} cannot be opened; see why: ovs-vsctl list interface {VXLAN}"
                 ),
-            }),
+            });
         }
+        Ok(())
     }
 
     /// Removes stale ports. Open vSwitch remembers ports across a reboot, and also a former mirror.
     fn remove_stale_ports(&self) -> Result<(), NetworkError> {
         let devices = seen::devices()?;
         let ports = vsctl(&format!("list-ports {BRIDGE}"))?;
-        for port in
-            ports.lines().filter(|line| *line != VXLAN && Some(*line) != self.options.mirror.as_deref())
-        {
+        let is_in_use = |port: &str| port == VXLAN || Some(port) == self.options.mirror.as_deref();
+        for port in ports.lines().filter(|port| !is_in_use(port)) {
             match names::ovs_port_of(port) {
                 Some(_) if devices.contains_key(port) => {}
                 Some(id) => remove_ports(&[id])?,
@@ -318,14 +333,17 @@ impl TunnelLayer for Ovs {
         self.check_outage()?;
 
         let mut prepared = lock(&self.prepared);
-        let last = prepared.take().map(|(last, listed)| (listed != listing(), last, listed));
-        let is_touched = last.as_ref().is_some_and(|(is_touched, _, _)| *is_touched);
+        let last = prepared.take();
+        let is_touched = last.as_ref().is_some_and(|last| last.listing != listing());
 
         let listed = match last {
-            Some((false, last, listed)) if last == *underlay => listed,
-            Some(_) | None => self.set_up(underlay).map(|()| listing())?,
+            Some(last) if !is_touched && last.underlay == *underlay => last.listing,
+            Some(_) | None => {
+                self.set_up(underlay)?;
+                listing()
+            }
         };
-        *prepared = Some((underlay.clone(), listed));
+        *prepared = Some(PreparedBridge { underlay: underlay.clone(), listing: listed });
 
         let mut repairs = Vec::new();
         if is_touched {
@@ -352,13 +370,14 @@ impl TunnelLayer for Ovs {
         for (link, Tunnel { router, id, local }) in tunnels {
             let namespace = names::namespace(*router);
             let port = names::ovs_port(*id);
-            let stale = devices.contains_key(&port).then(|| format!("link del dev {port}"));
 
-            let new = [
-                format!("link add {port} type veth peer name {link} netns {namespace}"),
-                format!("link set dev {port} arp off addrgenmode none up"),
-            ];
-            tools::batch("ip", &stale.into_iter().chain(new).collect::<Vec<_>>())?;
+            let mut commands = Vec::new();
+            if devices.contains_key(&port) {
+                commands.push(format!("link del dev {port}"));
+            }
+            commands.push(format!("link add {port} type veth peer name {link} netns {namespace}"));
+            commands.push(format!("link set dev {port} arp off addrgenmode none up"));
+            tools::batch("ip", &commands)?;
             tools::run("ip", &["-n", &namespace, "link", "set", "dev", link, "alias", &port], "")?;
 
             if self.is_userspace()? {
@@ -392,16 +411,20 @@ impl TunnelLayer for Ovs {
 
         self.check_outage()?;
         for (remote, node) in wanted {
-            changed.get_mut(remote).into_iter().for_each(|nodes| nodes.push(*node));
+            if let Some(nodes) = changed.get_mut(remote) {
+                nodes.push(*node);
+            }
         }
 
         let ends = ends()?;
-        let change = |(Remote { link, mac }, nodes): (&Remote, Vec<IpAddr>)| {
-            let gone = || NetworkError::Tool { program: "ip".into(), why: format!("link {link} is gone") };
-            let (_, id) = ends.iter().find(|(row, _)| row.name() == link).ok_or_else(gone)?;
-            Ok(flows::send(*id, &names::ovs_port(*id), mac, &nodes))
-        };
-        change_flows(&changed.into_iter().map(change).collect::<Result<Vec<_>, NetworkError>>()?)
+        let mut changes = Vec::new();
+        for (Remote { link, mac }, nodes) in changed {
+            let Some((_, id)) = ends.iter().find(|(row, _)| row.name() == link) else {
+                return Err(NetworkError::Tool { program: "ip".into(), why: format!("link {link} is gone") });
+            };
+            changes.push(flows::send(*id, &names::ovs_port(*id), mac, &nodes));
+        }
+        change_flows(&changes)
     }
 
     fn observe(&self, router: NetNumber) -> Result<(Tunnels, Destinations), NetworkError> {

@@ -88,8 +88,11 @@ impl Uplinks {
 }
 
 fn probe_gateway(uplink: &Uplink, row: &LinkRow, speaker: Speaker) -> UplinkState {
-    let is_foreign = |gateway: &Ipv4Addr| row.addresses().all(|(address, _)| address != *gateway);
-    let Some(gateway) = uplink.gateway.filter(is_foreign) else { return UplinkState::Working };
+    let Some(gateway) = uplink.gateway else { return UplinkState::Working };
+    let is_this_server = row.addresses().any(|(address, _)| address == gateway);
+    if is_this_server {
+        return UplinkState::Working;
+    }
 
     // Send ARP from an address in the gateway's subnet, or else from none. Routers ignore a sender from
     // another subnet, but answer one without an address (RFC 5227).
@@ -99,10 +102,8 @@ fn probe_gateway(uplink: &Uplink, row: &LinkRow, speaker: Speaker) -> UplinkStat
     });
 
     let speaker = Speaker { address: in_subnet.unwrap_or(Ipv4Addr::UNSPECIFIED), ..speaker };
-    match (0..2).any(|_| arp::is_answered(speaker, gateway).unwrap_or(false)) {
-        true => UplinkState::Working,
-        false => UplinkState::GatewaySilent,
-    }
+    let is_answered = (0..2).any(|_| arp::is_answered(speaker, gateway).unwrap_or(false));
+    if is_answered { UplinkState::Working } else { UplinkState::GatewaySilent }
 }
 
 impl History {
@@ -124,7 +125,9 @@ impl History {
         };
 
         let changes = fs::read_to_string(format!("/sys/class/net/{}/carrier_changes", row.name()));
-        if let Some(changes) = changes.ok().filter(|changes| *changes != self.carrier_changes) {
+        if let Ok(changes) = changes
+            && changes != self.carrier_changes
+        {
             self.carrier_changes = changes;
             self.ages.clear();
         }
@@ -140,7 +143,9 @@ impl History {
 
         // Probe first, because an announcement would take an address back from a node to which it has just
         // moved.
-        let contested = arp::ask(speaker, &due)?.into_keys().collect();
-        arp::announce(speaker, &(&(&due - &contested) & &held_now()))
+        let contested: BTreeSet<Ipv4Addr> = arp::ask(speaker, &due)?.into_keys().collect();
+        let uncontested = &due - &contested;
+        let still_held = &uncontested & &held_now();
+        arp::announce(speaker, &still_held)
     }
 }

@@ -54,22 +54,49 @@ pub(crate) fn rules(around: &Surroundings) -> Ruleset {
     let (members4, members6): (Vec<&IpAddr>, Vec<&IpAddr>) =
         around.members.iter().partition(|member| member.is_ipv4());
     let forwarded = around.forwarded.iter().map(|(address, port)| format!("{address} . {port}"));
+
     table.set("members4", "type ipv4_addr").extend(elements(members4));
     table.set("members6", "type ipv6_addr").extend(elements(members6));
     table.set("servers", "type ipv4_addr").extend(elements(servers));
     table.set("platform_ports", "type inet_service").extend(elements(platform_ports));
     table.set("floating", "type ipv4_addr").extend(elements(floating));
     table.set("forwarded", "type ipv4_addr . inet_service").extend(elements(forwarded));
+
     add_tenants(&mut table, &around.tenants);
     add_own(&mut table, around.own.as_ref());
     table.chain("perimeter", Chain::new(steps.iter().map(|step| step_rule(*step)).collect()));
 
-    // Do not track tunnel packets: the routers already track the connections inside, and tracking them here
-    // too would fill the conntrack table.
     let own = around.own_address;
     let (family, members) = if own.is_ipv4() { ("ip", "@members4") } else { ("ip6", "@members6") };
     let received = format!("udp dport {TUNNEL_PORT} {family} daddr {own} {family} saddr {members}");
     let sent = format!("udp dport {TUNNEL_PORT} {family} saddr {own} {family} daddr {members}");
+    add_tunnel_chains(&mut table, around, &received, &sent);
+
+    let input = "type filter hook input priority filter; policy accept;";
+    table.chain("input", Chain::hooked(input, input_rules(&received)));
+
+    // Redirect tunnel probes to their receiver in the very last chain, so that all other firewall tables
+    // first see them as ordinary VXLAN.
+    let last = "type filter hook input priority 1000000; policy accept;";
+    let probe = format!("{received} @th,64,64 {TUNNEL_PROBE:#x} udp dport set {PROBE_PORT}");
+    table.chain("probes", Chain::hooked(last, vec![probe]));
+    table.chain("from_guests", Chain::new(from_guests()));
+
+    let forward = "type filter hook forward priority filter; policy accept;";
+    table.chain("forward", Chain::hooked(forward, forward_rules(&around.opened)));
+    table.chain("to_outside", Chain::new(to_outside()));
+
+    let postrouting = "type nat hook postrouting priority srcnat; policy accept;";
+    let masquerade = format!("ip saddr {TRANSIT} oifname != \"{TRANSIT_PREFIX}*\" masquerade");
+    table.chain("postrouting", Chain::hooked(postrouting, vec![masquerade]));
+
+    Ruleset([("inet scp", table)].into())
+}
+
+/// `received` and `sent` match the tunnel packets between this node and the members.
+fn add_tunnel_chains(table: &mut Table, around: &Surroundings, received: &str, sent: &str) {
+    // Do not track tunnel packets: the routers already track the connections inside, and tracking them here
+    // too would fill the conntrack table.
     let mut incoming = vec![format!("{received} notrack")];
     let mut outgoing = vec![format!("{sent} notrack")];
     if around.encryption == TunnelEncryption::On {
@@ -82,26 +109,11 @@ pub(crate) fn rules(around: &Surroundings) -> Ruleset {
         // itself would receive it.
         incoming.push(format!("iifname \"{OVS_PORT_PREFIX}*\" drop"));
     }
+
     let hook = "type filter hook prerouting priority raw; policy accept;";
     table.chain("tunnels_in", Chain::hooked(hook, incoming));
     let hook = "type filter hook output priority raw; policy accept;";
     table.chain("tunnels_out", Chain::hooked(hook, outgoing));
-
-    let input = "type filter hook input priority filter; policy accept;";
-    table.chain("input", Chain::hooked(input, input_rules(&received)));
-    // Redirect tunnel probes to their receiver in the very last chain, so that all other firewall tables
-    // first see them as ordinary VXLAN.
-    let last = "type filter hook input priority 1000000; policy accept;";
-    let probe = format!("{received} @th,64,64 {TUNNEL_PROBE:#x} udp dport set {PROBE_PORT}");
-    table.chain("probes", Chain::hooked(last, vec![probe]));
-    table.chain("from_guests", Chain::new(from_guests()));
-    let forward = "type filter hook forward priority filter; policy accept;";
-    table.chain("forward", Chain::hooked(forward, forward_rules(&around.opened)));
-    table.chain("to_outside", Chain::new(to_outside()));
-    let post = "type nat hook postrouting priority srcnat; policy accept;";
-    let hide = format!("ip saddr {TRANSIT} oifname != \"{TRANSIT_PREFIX}*\" masquerade");
-    table.chain("postrouting", Chain::hooked(post, vec![hide]));
-    Ruleset([("inet scp", table)].into())
 }
 
 fn elements(keys: impl IntoIterator<Item: ToString>) -> Entries {
@@ -132,15 +144,8 @@ type TenantRules = fn(&Tenant) -> Vec<String>;
 /// Adds three chains for each project; a packet's transit link selects the project. Inbound and outbound connections
 /// are counted separately, so that a flood from outside does not keep the project's guests from connecting.
 fn add_tenants(table: &mut Table, tenants: &BTreeMap<ProjectId, Tenant>) {
-    let limit = |tenant: &Tenant| vec![format!("ct count over {} drop", tenant.connections_max)];
-    let allowed = |tenant: &Tenant| {
-        let rules = tenant.allowed.iter().filter(|allowance| allowance.to.is_ipv4());
-        rules
-            .filter_map(|rule| Some(format!("ip daddr {} {}accept", rule.to, protocol(rule.protocol, true)?)))
-            .collect()
-    };
-
-    let maps: [(&str, TenantRules); 3] = [("inbound", limit), ("outbound", limit), ("allowed", allowed)];
+    let maps: [(&str, TenantRules); 3] =
+        [("inbound", limit_rules), ("outbound", limit_rules), ("allowed", allowance_rules)];
     for (map, rules) in maps {
         let mut links = Entries::new();
         for (project, tenant) in tenants {
@@ -151,6 +156,20 @@ fn add_tenants(table: &mut Table, tenants: &BTreeMap<ProjectId, Tenant>) {
         }
         table.map(map, "type ifname : verdict").extend(links);
     }
+}
+
+fn limit_rules(tenant: &Tenant) -> Vec<String> {
+    vec![format!("ct count over {} drop", tenant.connections_max)]
+}
+
+fn allowance_rules(tenant: &Tenant) -> Vec<String> {
+    let mut rules = Vec::new();
+    for allowance in tenant.allowed.iter().filter(|allowance| allowance.to.is_ipv4()) {
+        if let Some(matching) = protocol(allowance.protocol, true) {
+            rules.push(format!("ip daddr {} {matching}accept", allowance.to));
+        }
+    }
+    rules
 }
 
 const TO_PLATFORM_PORT: &str = "meta l4proto { tcp, udp } th dport @platform_ports";

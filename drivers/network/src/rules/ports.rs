@@ -64,6 +64,13 @@ fn add_addresses(table: &mut Table, name: &str, addresses: impl Iterator<Item = 
     table.set(&format!("{name}6"), "type ipv6_addr").extend(elements(v6));
 }
 
+/// Adds the address sets of all security groups, to which the ports' rules refer.
+fn add_groups(bridge: &mut Table, router: &Router) {
+    for (group, members) in &router.groups {
+        add_group(bridge, *group, members);
+    }
+}
+
 fn gateways(router: &Router) -> impl Iterator<Item = IpAddr> {
     let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
     // On a bridged subnet, the gateway address belongs to the LAN's router, so our router uses the metadata address instead.
@@ -131,7 +138,7 @@ pub(super) fn add_pairs(bridge: &mut Table, inet: &mut Table, router: &Router) {
     let mut replies = Vec::new();
     let mut own = Vec::new();
     if !to.is_empty() {
-        router.groups.iter().for_each(|(group, members)| add_group(bridge, *group, members));
+        add_groups(bridge, router);
         let pass = format!("oifname != \"{OUTSIDE}\" meta mark set {PASS_MARK}");
         replies.extend(["ct state related", "ct direction reply"].map(|reply| format!("{reply} {pass}")));
         own.push(pass);
@@ -158,32 +165,39 @@ fn from_pairs(port: &LocalPort, platform: &[IpAddr]) -> Vec<String> {
     rules.extend(lines("ip saddr @platform4 drop\narp saddr ip @platform4 drop\nip6 saddr @platform6 drop"));
 
     let advertised = "icmpv6 type nd-neighbor-advert @th,64,128";
-    let number = |address: IpAddr| match address {
-        IpAddr::V4(_) => None,
-        IpAddr::V6(address) => Some(format!("{:#034x}", u128::from(address))),
-    };
-    rules.extend(platform.iter().filter_map(|at| Some(format!("{advertised} {} drop", number(*at)?))));
+    for address in platform.iter().copied().filter_map(ipv6_as_hex) {
+        rules.push(format!("{advertised} {address} drop"));
+    }
 
-    let sender = |mac: Mac| match port.filter.has_any_mac {
-        true => format!("!= {}", names::mac(GATEWAY_MAC)),
-        false => names::mac(mac),
-    };
-
-    let pairs = || port.filter.pairs.iter().map(|(range, mac)| (*range, sender(*mac)));
-    for (range, mac) in pairs() {
-        rules.push(match number(range.first()).zip(number(range.last())) {
-            Some((first, last)) => {
-                format!("ether saddr {mac} {advertised} >= {first} @th,64,128 <= {last} accept")
+    for &(range, mac) in &port.filter.pairs {
+        let sender = allowed_sender(port, mac);
+        rules.push(match (ipv6_as_hex(range.first()), ipv6_as_hex(range.last())) {
+            (Some(first), Some(last)) => {
+                format!("ether saddr {sender} {advertised} >= {first} @th,64,128 <= {last} accept")
             }
-            None => format!("ether saddr {mac} arp saddr ether {mac} arp saddr ip {range} accept"),
+            _ => format!("ether saddr {sender} arp saddr ether {sender} arp saddr ip {range} accept"),
         });
     }
 
     rules.push("icmpv6 type nd-neighbor-advert return".into());
-    rules.extend(
-        pairs().map(|(range, mac)| format!("ether saddr {mac} {} saddr {range} accept", family(range))),
-    );
+    for &(range, mac) in &port.filter.pairs {
+        let sender = allowed_sender(port, mac);
+        rules.push(format!("ether saddr {sender} {} saddr {range} accept", family(range)));
+    }
     rules
+}
+
+/// Formats an IPv6 address as the number that a raw payload match needs. Returns `None` for IPv4.
+fn ipv6_as_hex(address: IpAddr) -> Option<String> {
+    match address {
+        IpAddr::V4(_) => None,
+        IpAddr::V6(address) => Some(format!("{:#034x}", u128::from(address))),
+    }
+}
+
+/// The nftables match for the source MACs with which a port may use the address pair that has this MAC.
+fn allowed_sender(port: &LocalPort, mac: Mac) -> String {
+    if port.filter.has_any_mac { format!("!= {}", names::mac(GATEWAY_MAC)) } else { names::mac(mac) }
 }
 
 /// Applies the port's ingress rules to packets for its additional addresses (address pairs).
@@ -192,13 +206,14 @@ fn to_pairs(port: &LocalPort, router: &Router) -> Vec<String> {
     // An address pair may cover another guest's address, but metadata replies with that guest's user data
     // must not reach this port.
     let mut rules = vec!["ether type != { ip, ip6 } drop".to_owned(), format!("ip saddr {METADATA} drop")];
-    for word in ["ip", "ip6"] {
-        let own: Vec<_> =
-            ranges.iter().filter(|range| family(**range) == word).map(ToString::to_string).collect();
-        rules.push(match own.is_empty() {
-            true => format!("ether type {word} drop"),
-            false => format!("{word} daddr != {{ {} }} drop", own.join(", ")),
-        });
+    for keyword in ["ip", "ip6"] {
+        let of_family = ranges.iter().filter(|range| family(**range) == keyword);
+        let destinations: Vec<String> = of_family.map(ToString::to_string).collect();
+        if destinations.is_empty() {
+            rules.push(format!("ether type {keyword} drop"));
+        } else {
+            rules.push(format!("{keyword} daddr != {{ {} }} drop", destinations.join(", ")));
+        }
     }
 
     rules.push(format!("meta mark {PASS_MARK} accept"));
@@ -239,7 +254,7 @@ pub(super) fn add_listeners(bridge: &mut Table, router: &Router) {
     }
 
     if !listeners.is_empty() {
-        router.groups.iter().for_each(|(group, members)| add_group(bridge, *group, members));
+        add_groups(bridge, router);
     }
     bridge.map("to_listener", "type ifname : verdict").extend(listeners);
 }
@@ -247,16 +262,22 @@ pub(super) fn add_listeners(bridge: &mut Table, router: &Router) {
 /// Drops what the router would forward from or to a subnet that is not routed. Bridged packets pass.
 pub(super) fn unrouted_rules(router: &Router) -> Vec<String> {
     let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
-    let routed = [format!("iifname \"{OUTSIDE}\""), format!("ether daddr {}", names::mac(GATEWAY_MAC))];
-    if subnets.clone().next().is_some() && subnets.clone().all(|subnet| !subnet.is_routed) {
+    let inbound = format!("iifname \"{OUTSIDE}\"");
+    let to_gateway = format!("ether daddr {}", names::mac(GATEWAY_MAC));
+
+    let has_subnets = subnets.clone().next().is_some();
+    if has_subnets && subnets.clone().all(|subnet| !subnet.is_routed) {
         // No subnet is routed, so drop all routed traffic, including that of address pairs and static routes.
-        return routed.map(|routed| format!("{routed} drop")).into();
+        return vec![format!("{inbound} drop"), format!("{to_gateway} drop")];
     }
 
     let mut rules = Vec::new();
-    for range in subnets.filter(|subnet| !subnet.is_routed).map(|subnet| subnet.range) {
-        rules.push(format!("{} {} saddr {range} drop", routed[1], family(range)));
-        rules.extend(routed.iter().map(|routed| format!("{routed} {} daddr {range} drop", family(range))));
+    for subnet in subnets.filter(|subnet| !subnet.is_routed) {
+        let range = subnet.range;
+        let keyword = family(range);
+        rules.push(format!("{to_gateway} {keyword} saddr {range} drop"));
+        rules.push(format!("{inbound} {keyword} daddr {range} drop"));
+        rules.push(format!("{to_gateway} {keyword} daddr {range} drop"));
     }
     rules
 }

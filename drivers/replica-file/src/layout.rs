@@ -156,8 +156,11 @@ impl Header {
             && self.region_bytes.is_power_of_two()
             && self.region_bytes >= BLOCK_BYTES
             && table_offset(self.table_pages()) <= TABLE_END;
-        let why = || format!("a replica cannot have {} bytes", self.size_bytes);
-        if is_valid { Ok(()) } else { Err(io::Error::new(io::ErrorKind::InvalidInput, why())) }
+        if !is_valid {
+            let why = format!("a replica cannot have {} bytes", self.size_bytes);
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
+        Ok(())
     }
 
     pub(crate) fn region_blocks(&self) -> u64 {
@@ -285,12 +288,18 @@ impl Summary {
     /// Returns the summary with these parts marked dirty. It can list only seven parts, so an eighth makes
     /// the whole region dirty.
     pub(crate) fn with_dirty(self, parts: impl Iterator<Item = u8>) -> Self {
-        let add = |summary: Self, part: u8| match summary.dirty_parts().count() {
-            _ if summary.is_dirty_at(part) => summary,
-            7 => Self::DIRTY,
-            count => Self((summary.0 + (1 << 4)) | (u64::from(part) << (8 * (count + 1)))),
-        };
-        parts.fold(if self.is_dirty() { self } else { Self::PARTLY_DIRTY }, add)
+        let mut summary = if self.is_dirty() { self } else { Self::PARTLY_DIRTY };
+        for part in parts {
+            if summary.is_dirty_at(part) {
+                continue;
+            }
+            summary = match summary.dirty_parts().count() {
+                7 => Self::DIRTY,
+                // Increment the count in the first byte, and put the index into the next free byte.
+                count => Self((summary.0 + (1 << 4)) | (u64::from(part) << (8 * (count + 1)))),
+            };
+        }
+        summary
     }
 
     pub(crate) fn of(entries: &[Entry]) -> Self {
@@ -320,9 +329,8 @@ impl Summary {
         let mut bytes = Buffer::zeroed(BLOCK);
         let parts = table[page * TABLE_PAGE_REGIONS..].chunks(SECTOR_NUMBERS);
         let positions = (table_offset(page)..).step_by(SECTOR);
-        for ((sector, part), position) in
-            bytes.as_chunks_mut::<SECTOR>().0.iter_mut().zip(parts).zip(positions)
-        {
+        let (sectors, _) = bytes.as_chunks_mut::<SECTOR>();
+        for ((sector, part), position) in sectors.iter_mut().zip(parts).zip(positions) {
             seal(sector, position, &part.iter().map(|summary| summary.0).collect::<Vec<_>>());
         }
         bytes
@@ -331,9 +339,9 @@ impl Summary {
     /// Decodes a page of the region table, with `None` for each region whose sector fails its checksum.
     pub(crate) fn decode_page(bytes: &[u8], page: usize) -> Vec<Option<Self>> {
         let mut summaries = Vec::new();
-        for (sector, position) in
-            bytes.as_chunks::<SECTOR>().0.iter().zip((table_offset(page)..).step_by(SECTOR))
-        {
+        let (sectors, _) = bytes.as_chunks::<SECTOR>();
+        let positions = (table_offset(page)..).step_by(SECTOR);
+        for (sector, position) in sectors.iter().zip(positions) {
             let numbers = unseal(sector, position);
             summaries.extend((0..SECTOR_NUMBERS).map(|at| numbers.as_ref().map(|numbers| Self(numbers[at]))));
         }

@@ -119,9 +119,11 @@ impl Table {
 
     pub fn close_backends_missing_from(&self, new: &Self) {
         let staying: HashSet<_> = new.backends().map(Arc::as_ptr).collect();
-        self.backends()
-            .filter(|backend| !staying.contains(&Arc::as_ptr(backend)))
-            .for_each(|backend| backend.close());
+        for backend in self.backends() {
+            if !staying.contains(&Arc::as_ptr(backend)) {
+                backend.close();
+            }
+        }
     }
 
     fn backends(&self) -> impl Iterator<Item = &Arc<Backend>> {
@@ -129,32 +131,28 @@ impl Table {
     }
 
     fn add_services(&mut self, routing: &Routing) {
-        let in_ipv6 = |address: Option<SocketAddr>| {
-            let everywhere = address.filter(|address| address.ip() == Ipv4Addr::UNSPECIFIED);
-            everywhere.map(|address| SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port())))
-        };
-
         let web = [
             (routing.http, Scheme::Http),
             (routing.https, Scheme::Https),
-            (in_ipv6(routing.http), Scheme::Http),
-            (in_ipv6(routing.https), Scheme::Https),
+            (ipv6_counterpart(routing.http), Scheme::Http),
+            (ipv6_counterpart(routing.https), Scheme::Https),
         ];
-
-        let web = web.into_iter().filter_map(|(address, scheme)| {
-            Some((Endpoint { namespace: None, address: address? }, Service::Web(scheme)))
-        });
-
-        let tcp = routing.listeners.iter().cloned().map(
-            |routing::TcpRoute { namespace, address, pool, sources }| {
-                (Endpoint { namespace, address }, Service::Pool { name: pool, sources })
-            },
-        );
-
-        for (endpoint, service) in web.chain(tcp) {
-            if *self.services.entry(endpoint.clone()).or_insert_with(|| service.clone()) != service {
-                self.problems.push(format!("{endpoint} is configured twice; only its first use is served"));
+        for (address, scheme) in web {
+            if let Some(address) = address {
+                self.add_service(Endpoint { namespace: None, address }, Service::Web(scheme));
             }
+        }
+
+        for route in routing.listeners.iter().cloned() {
+            let routing::TcpRoute { namespace, address, pool, sources } = route;
+            self.add_service(Endpoint { namespace, address }, Service::Pool { name: pool, sources });
+        }
+    }
+
+    fn add_service(&mut self, endpoint: Endpoint, service: Service) {
+        let first_use = self.services.entry(endpoint.clone()).or_insert_with(|| service.clone());
+        if *first_use != service {
+            self.problems.push(format!("{endpoint} is configured twice; only its first use is served"));
         }
     }
 
@@ -167,6 +165,7 @@ impl Table {
                 let known = old.local.get(&wanted.id).filter(|backend| backend.is(&wanted)).cloned();
                 self.local.insert(wanted.id.clone(), known.unwrap_or_else(|| Backend::new(&wanted, None)));
             }
+
             let known = before.and_then(|pool| pool.backends().find(|backend| backend.is(&wanted))).cloned();
             let backend = known.unwrap_or_else(|| Backend::new(&wanted, peer));
             members.push(PoolBackend { backend, is_draining: wanted.is_draining });
@@ -178,10 +177,19 @@ impl Table {
 
     fn peer(&mut self, place: NodeAddress, old: &Self, settings: &Settings) -> Arc<Peer> {
         let find = |table: &Self| table.peers.iter().find(|peer| peer.place == place).cloned();
-        find(self).unwrap_or_else(|| {
-            let peer = find(old).unwrap_or_else(|| Arc::new(Peer::start(place, settings)));
-            self.peers.push(peer.clone());
-            peer
-        })
+        if let Some(peer) = find(self) {
+            return peer;
+        }
+
+        let peer = find(old).unwrap_or_else(|| Arc::new(Peer::start(place, settings)));
+        self.peers.push(peer.clone());
+        peer
     }
+}
+
+/// For a listener on all IPv4 addresses, returns the same port on all IPv6 addresses.
+fn ipv6_counterpart(address: Option<SocketAddr>) -> Option<SocketAddr> {
+    let address = address?;
+    let is_everywhere = address.ip() == Ipv4Addr::UNSPECIFIED;
+    is_everywhere.then(|| SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port())))
 }

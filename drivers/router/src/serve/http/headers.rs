@@ -106,7 +106,8 @@ pub(super) fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool
             || listed.iter().any(|token| token.eq_ignore_ascii_case(name))
     };
 
-    for name in headers.keys().filter(|name| is_removed(name.as_str())).cloned().collect::<Vec<_>>() {
+    let removed: Vec<HeaderName> = headers.keys().filter(|name| is_removed(name.as_str())).cloned().collect();
+    for name in removed {
         headers.remove(name);
     }
 }
@@ -117,14 +118,9 @@ pub(super) fn prepare_request(head: &mut Parts, visitor: &Visitor, authority: &H
     // hyper answers `Expect` itself when the body is first read.
     remove(headers, |name| is_proxy_header(name) || name == "expect");
 
-    if headers.get_all(header::COOKIE).iter().nth(1).is_some() {
-        let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
-        if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..])) {
-            headers.insert(header::COOKIE, joined);
-        }
-    }
-
+    join_cookies(headers);
     remove_cookies(headers, COOKIE_PREFIX);
+
     let (scheme, default_port) = match visitor.scheme {
         Scheme::Http => ("http", "80"),
         Scheme::Https => ("https", "443"),
@@ -141,6 +137,19 @@ pub(super) fn prepare_request(head: &mut Parts, visitor: &Visitor, authority: &H
         head.uri = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
     }
     head.version = Version::HTTP_11;
+}
+
+/// Joins several `Cookie` headers into one. HTTP/2 clients may send one for each cookie.
+fn join_cookies(headers: &mut HeaderMap) {
+    let has_several = headers.get_all(header::COOKIE).iter().nth(1).is_some();
+    if !has_several {
+        return;
+    }
+
+    let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..])) {
+        headers.insert(header::COOKIE, joined);
+    }
 }
 
 pub(super) fn prepare_response(headers: &mut HeaderMap) {
@@ -171,9 +180,9 @@ pub(super) fn remove_cookies(headers: &mut HeaderMap, prefix: &str) {
     }
 
     let others: Vec<&[u8]> = cookies().filter(|cookie| !has_prefix(cookie, prefix)).collect();
-    match HeaderValue::from_bytes(others.join(&b';').trim_ascii()).ok().filter(|rest| !rest.is_empty()) {
-        Some(rest) => headers.insert(header::COOKIE, rest),
-        None => headers.remove(header::COOKIE),
+    match HeaderValue::from_bytes(others.join(&b';').trim_ascii()) {
+        Ok(rest) if !rest.is_empty() => headers.insert(header::COOKIE, rest),
+        Ok(_) | Err(_) => headers.remove(header::COOKIE),
     };
 }
 

@@ -37,9 +37,13 @@ fn start(config: &HypervisorConfig, mode: &str, vm: VmId) -> io::Result<Child> {
 }
 
 pub(super) async fn freeze(config: &HypervisorConfig, vm: VmId) -> Option<FrozenGuest> {
-    let started = start(config, FREEZE, vm);
-    FrozenGuest::of(started.inspect_err(|error| tracing::warn!(%vm, %error, "cannot freeze a guest")).ok()?)
-        .await
+    match start(config, FREEZE, vm) {
+        Ok(child) => FrozenGuest::of(child).await,
+        Err(error) => {
+            tracing::warn!(%vm, %error, "cannot freeze a guest");
+            None
+        }
+    }
 }
 
 /// Whether a guest that [`freeze`] has frozen may still be so.
@@ -73,10 +77,7 @@ pub fn run(arguments: &[String]) -> Option<io::Result<()>> {
     let agent = Agent { uri, vm: vm.parse().ok()? };
     match mode.as_str() {
         FREEZE => Some(agent.freeze(&marker)),
-        THAW => Some(fs::File::open(&marker).and_then(|file| lock(file, &marker)).and_then(|_lock| {
-            agent.thaw(None);
-            fs::remove_file(&marker)
-        })),
+        THAW => Some(agent.take_over_thaw(&marker)),
         _ => None,
     }
 }
@@ -138,6 +139,13 @@ impl Agent<'_> {
             print(THAWED);
         }
         removed
+    }
+
+    /// Thaws a guest in place of the process that froze it.
+    fn take_over_thaw(&self, marker: &Path) -> io::Result<()> {
+        let _lock = lock(fs::File::open(marker)?, marker)?;
+        self.thaw(None);
+        fs::remove_file(marker)
     }
 
     /// Retries until the guest is thawed or off. Returns the number of thawed file systems, if the first

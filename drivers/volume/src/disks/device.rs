@@ -131,30 +131,11 @@ impl Block {
             }));
         }
 
-        let other =
-            |what: String, empty_with: String| Some(DeviceUse::Other { what, empty_with: Some(empty_with) });
-        if let Some(at) = mounted.first() {
-            return match *at {
-                "[SWAP]" => other("is used as swap".into(), format!("swapoff {path} && wipefs --all {path}")),
-                at => other(format!("is mounted at {at}"), format!("umount {at} && wipefs --all {path}")),
-            };
+        if let Some(mountpoint) = mounted.first() {
+            return Some(use_by_mount(path, mountpoint));
         }
-
         if let Some(child) = self.children.first() {
-            return match child.kind.as_str() {
-                "part" => {
-                    let parts: Vec<&str> = self.children.iter().map(|part| part.name.as_str()).collect();
-                    let what = format!("has partitions: {}", parts.join(", "));
-                    other(what, format!("wipefs --all {} {path}", parts.join(" ")))
-                }
-                "lvm" => other("belongs to LVM".into(), empty_lvm(path)),
-                kind if kind.starts_with("raid") => {
-                    let array = &child.name;
-                    let what = format!("belongs to the RAID array {}", child.name);
-                    other(what, format!("mdadm --stop {array} && mdadm --zero-superblock {path}"))
-                }
-                kind => other(format!("is used by {} ({kind})", child.name), format!("wipefs --all {path}")),
-            };
+            return Some(self.use_by_children(child));
         }
 
         let is_small = self.size >> 20 < SIZE_MIB_MIN;
@@ -167,6 +148,35 @@ impl Block {
         };
         Some(DeviceUse::Other { what, empty_with: None })
     }
+
+    /// Describes the partitions or devices that are built on this one. `child` is the first of them.
+    fn use_by_children(&self, child: &Block) -> DeviceUse {
+        let path = &self.name;
+        let (what, empty_with) = match child.kind.as_str() {
+            "part" => {
+                let parts: Vec<&str> = self.children.iter().map(|part| part.name.as_str()).collect();
+                let what = format!("has partitions: {}", parts.join(", "));
+                (what, format!("wipefs --all {} {path}", parts.join(" ")))
+            }
+            "lvm" => ("belongs to LVM".into(), empty_lvm(path)),
+            kind if kind.starts_with("raid") => {
+                let array = &child.name;
+                let what = format!("belongs to the RAID array {}", child.name);
+                (what, format!("mdadm --stop {array} && mdadm --zero-superblock {path}"))
+            }
+            kind => (format!("is used by {} ({kind})", child.name), format!("wipefs --all {path}")),
+        };
+        DeviceUse::Other { what, empty_with: Some(empty_with) }
+    }
+}
+
+fn use_by_mount(path: &str, at: &str) -> DeviceUse {
+    let (what, empty_with) = if at == "[SWAP]" {
+        ("is used as swap".into(), format!("swapoff {path} && wipefs --all {path}"))
+    } else {
+        (format!("is mounted at {at}"), format!("umount {at} && wipefs --all {path}"))
+    };
+    DeviceUse::Other { what, empty_with: Some(empty_with) }
 }
 
 fn empty_lvm(path: &str) -> String {
@@ -242,10 +252,7 @@ pub(super) fn lasting_name(path: &Path) -> String {
 
 /// Whether `word` names the device: by path, by persistent name, or by a link to it.
 pub(super) fn is_called(device: &Device, word: &str) -> bool {
-    let path = match word.starts_with('/') {
-        true => word.into(),
-        false => Path::new("/dev").join(word),
-    };
+    let path = if word.starts_with('/') { word.into() } else { Path::new("/dev").join(word) };
     device.name == word
         || device.path == word
         || std::fs::canonicalize(path).is_ok_and(|path| path == Path::new(&device.path))

@@ -217,6 +217,8 @@ fn configure(
     let mut manifest = manifest.transpose()?.unwrap_or_default();
 
     let mut package = open_package(request, start, archive, manifest_file.as_ref(), &mut manifest)?;
+
+    // If no `scp.toml` was found so far, the opened package may have one.
     let toml = if toml.is_some() { toml } else { Source::packaged(&package, &TOML)? };
     if from_toml.is_none()
         && let Some(file) = &toml
@@ -227,6 +229,7 @@ fn configure(
     if let Some(file) = &toml {
         file.locate_overlays(&mut from_toml.settings, &mut package)?;
     }
+
     let procfile = Source::packaged(&package, &[PROCFILE])?;
     let from_procfile =
         procfile.as_ref().map(|file| parse_procfile(&file.text)).transpose()?.unwrap_or_default();
@@ -239,23 +242,28 @@ fn configure(
         (&from_toml.settings, toml_origin.as_ref()),
         (&manifest.settings, manifest_origin.as_ref()),
     ]);
+
     let files: Vec<Source> = [toml, manifest_file, procfile].into_iter().flatten().collect();
     let local_files = files.iter().filter_map(|file| file.local.as_ref()).chain(&request.vars_files);
-    local_files.clone().for_each(|local| package.omit_local(local));
+    for local in local_files.clone() {
+        package.omit_local(local);
+    }
+
     let mut warnings = package.warnings().to_vec();
     if let Some(dump) = &request.dump {
         let warning = |name| format!("{name} is the imported dump, and is left out of the package");
         warnings.extend(package.omit_copies(dump)?.into_iter().map(warning));
     }
     warnings.extend(files.iter().filter_map(|file| file.shadow_warning(start?, &package)));
+
+    let from_manifest = Parsed { settings: manifest.settings, warnings: manifest.warnings };
     let mut stated = flags;
-    for parsed in
-        [from_toml, Parsed { settings: manifest.settings, warnings: manifest.warnings }, from_procfile]
-    {
+    for parsed in [from_toml, from_manifest, from_procfile] {
         stated = stated.over(parsed.settings);
         warnings.extend(parsed.warnings);
     }
     warnings.extend(renamed_archive_warning(package.kind(), &stated));
+
     let overlays = if start.is_some() { stated.overlay_files() } else { Vec::new() };
     Ok(Prepared {
         package: package.with_overlays(&overlays)?,

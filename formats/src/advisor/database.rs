@@ -99,10 +99,16 @@ static USAGE: LazyLock<Regex> = LazyLock::new(|| {
     pattern(&format!(r"\b(?:{})", PRODUCTS.map(|product| format!("({})", product.usage)).join("|")))
 });
 
+/// The signs that the application uses one database product.
+struct Evidence {
+    weight: usize,
+    first_place: SourceLine,
+}
+
 #[derive(Default)]
 pub(super) struct Engines {
-    /// For each index into `PRODUCTS`: the weight of the evidence, and where it was first found.
-    evidence: BTreeMap<usize, (usize, SourceLine)>,
+    /// The evidence for each index into `PRODUCTS`.
+    evidence: BTreeMap<usize, Evidence>,
     is_php: bool,
     has_mapper: bool,
     pdo: Option<SourceLine>,
@@ -128,9 +134,8 @@ impl Engines {
             } else if let Some((service, _)) = SERVICES.iter().find(|(_, clients)| is_in(clients)) {
                 let message = texts::application_may_need_which_platform(&service());
                 let advice = texts::if_does_run_in_vm();
-                engines
-                    .services
-                    .push(Observation::warning(Subject::Database, message, advice).suspected().at(place));
+                let warning = Observation::warning(Subject::Database, message, advice);
+                engines.services.push(warning.suspected().at(place));
             }
         }
 
@@ -138,7 +143,16 @@ impl Engines {
     }
 
     fn count(&mut self, product: usize, weight: usize, place: impl FnOnce() -> SourceLine) {
-        self.evidence.entry(product).or_insert_with(|| (0, place())).0 += weight;
+        let evidence =
+            self.evidence.entry(product).or_insert_with(|| Evidence { weight: 0, first_place: place() });
+        evidence.weight += weight;
+    }
+
+    /// An engine's product, and the first place that shows its use.
+    fn product_with_place(&self, engine: Engine) -> (&'static Product, Option<SourceLine>) {
+        let product = position(engine);
+        let place = self.evidence.get(&product).map(|evidence| evidence.first_place.clone());
+        (&PRODUCTS[product], place)
     }
 
     pub fn visit(&mut self, scope: &Scope<'_>, source: &Source<'_>) {
@@ -165,12 +179,12 @@ impl Engines {
 
             // Ignore an unsupported database in code that may never run. Large applications ship optional
             // backends, which must not lead to recommending a VM.
+            let offset = usage.get_match().start();
             let is_doubtful =
-                scope.is_optional(source.file) || source.syntax == Syntax::Xml && scope.is_product;
-            if PRODUCTS[product].engine.is_some()
-                || !is_doubtful && !source.is_fallback(usage.get_match().start())
-            {
-                self.count(product, 1, || SourceLine::of(source, usage.get_match().start()));
+                scope.is_optional(source.file) || (source.syntax == Syntax::Xml && scope.is_product);
+            let is_supported = PRODUCTS[product].engine.is_some();
+            if is_supported || (!is_doubtful && !source.is_fallback(offset)) {
+                self.count(product, 1, || SourceLine::of(source, offset));
             }
         }
     }
@@ -184,7 +198,9 @@ impl Engines {
         findings: &mut Findings,
     ) -> Option<DatabaseNeed> {
         let dump = input.dump;
-        std::mem::take(&mut self.services).into_iter().for_each(|finding| findings.add(finding));
+        for warning in std::mem::take(&mut self.services) {
+            findings.add(warning);
+        }
 
         if let Some(dump) = dump {
             merge(dump.findings.clone(), findings);
@@ -198,9 +214,8 @@ impl Engines {
         self.read_sql_files(scope, dump, findings);
 
         let all_stated = || settings.databases.iter().flatten();
-        for name in
-            all_stated().filter(|stated| stated.engine.is_none()).filter_map(|stated| stated.name.as_ref())
-        {
+        let without_engine = all_stated().filter(|stated| stated.engine.is_none());
+        for name in without_engine.filter_map(|stated| stated.name.as_ref()) {
             let message = texts::configuration_binds_service_which_has(&name);
             let engine = engine_in_name(name.as_str()).map_or("ENGINE", Engine::word);
             let advice =
@@ -220,18 +235,20 @@ impl Engines {
         };
 
         let has_one_instance = input.stated.instances.is_none_or(|instances| instances.max == 1);
-        let stays =
+        let keeps_sqlite =
             product.name == SQLITE && has_one_instance && verdict::is_persistent(input, settings, findings);
-        let observation = match stays {
-            true => {
-                Observation::note(Subject::Database, texts::database_sqlite_which_persistent_application())
-            }
-            false => self.describe(product),
+        let observation = if keeps_sqlite {
+            Observation::note(Subject::Database, texts::database_sqlite_which_persistent_application())
+        } else {
+            self.describe(product)
         };
+        findings.add(match place {
+            Some(place) => observation.at(place),
+            None => observation,
+        });
 
-        findings.add(place.map_or(observation.clone(), |place| observation.at(place)));
-        let moves = product.name == SQLITE && self.has_mapper && !stays;
-        let engine = product.engine.or(moves.then_some(Engine::Postgres));
+        let moves_to_postgres = product.name == SQLITE && self.has_mapper && !keeps_sqlite;
+        let engine = if moves_to_postgres { Some(Engine::Postgres) } else { product.engine };
         if let (Some(engine), None) = (engine, &settings.databases) {
             settings.databases = Some(vec![Database { engine: Some(engine), ..Database::default() }]);
         }
@@ -247,17 +264,14 @@ impl Engines {
 
     /// Handles an application whose settings mention a database, but whose engine is unknown.
     fn unknown_engine(&self, settings: &Settings, findings: &mut Findings) -> Option<DatabaseNeed> {
-        let warning = match &self.variable {
-            Some((name, place)) => {
-                let message = texts::application_reads_so_needs_database(&name);
-                let advice = texts::look_engine_up_in_manual();
-                Some(Observation::warning(Subject::Database, message, advice).at(place.clone()))
-            }
-            None if settings.databases.as_ref().is_some_and(|all| !all.is_empty()) => None,
-            None => return None,
-        };
+        if let Some((name, place)) = &self.variable {
+            let message = texts::application_reads_so_needs_database(&name);
+            let advice = texts::look_engine_up_in_manual();
+            findings.add(Observation::warning(Subject::Database, message, advice).at(place.clone()));
+        } else if settings.databases.as_ref().is_none_or(Vec::is_empty) {
+            return None;
+        }
 
-        warning.into_iter().for_each(|finding| findings.add(finding));
         findings.note_unknown(texts::which_engine_database_has_dump().period());
         Some(DatabaseNeed { engine: None, product: DatabaseNeed::UNKNOWN, extensions: Default::default() })
     }
@@ -268,9 +282,10 @@ impl Engines {
             let Ok(mut found) = Dump::scan(file, &mut scope.index.text(file).as_bytes()) else { continue };
 
             // Skip the dump itself, which is often also a file of the package.
-            if dump.is_some_and(|dump| {
-                dump.name.ends_with(crate::path::file_name(file)) && (is_cut || dump.bytes == found.bytes)
-            }) {
+            if let Some(dump) = dump
+                && dump.name.ends_with(crate::path::file_name(file))
+                && (is_cut || dump.bytes == found.bytes)
+            {
                 continue;
             }
 
@@ -296,7 +311,9 @@ impl Engines {
         findings: &mut Findings,
     ) -> Option<(&'static Product, Option<SourceLine>)> {
         let has = |engine: Engine| self.evidence.contains_key(&position(engine));
-        if let Some((dump, (engine, line))) = dump.and_then(|dump| Some((dump, dump.engine?))) {
+        if let Some(dump) = dump
+            && let Some((engine, line)) = dump.engine
+        {
             let product = &PRODUCTS[position(engine)];
             let place = SourceLine { file: dump.name.clone(), line: Some(line) };
             if !has(engine) && Engine::ALL.into_iter().any(has) {
@@ -308,20 +325,17 @@ impl Engines {
         }
 
         if let Some(engine) = stated {
-            return Some((
-                &PRODUCTS[position(engine)],
-                self.evidence.get(&position(engine)).map(|(_, place)| place.clone()),
-            ));
+            return Some(self.product_with_place(engine));
         }
 
-        let weights =
-            Engine::ALL.map(|engine| self.evidence.get(&position(engine)).map_or(0, |(weight, _)| *weight));
+        let weights = Engine::ALL
+            .map(|engine| self.evidence.get(&position(engine)).map_or(0, |evidence| evidence.weight));
         let least = weights[0].min(weights[1]);
         let most = weights[0].max(weights[1]);
         if least * CLEAR_LEAD > most {
             findings.note_unknown(texts::which_engine_you_use_code().period());
-            let usual = position(if self.is_php { Engine::Mysql } else { Engine::Postgres });
-            return Some((&PRODUCTS[usual], self.evidence.get(&usual).map(|(_, place)| place.clone())));
+            let usual = if self.is_php { Engine::Mysql } else { Engine::Postgres };
+            return Some(self.product_with_place(usual));
         }
 
         if self.evidence.is_empty()
@@ -334,9 +348,9 @@ impl Engines {
         let rank = |product: usize, weight: usize| {
             (PRODUCTS[product].engine.is_some(), weight, std::cmp::Reverse(product))
         };
-        let (product, (_, place)) =
-            self.evidence.iter().max_by_key(|(product, (weight, _))| rank(**product, *weight))?;
-        Some((&PRODUCTS[*product], Some(place.clone())))
+        let (product, evidence) =
+            self.evidence.iter().max_by_key(|(product, evidence)| rank(**product, evidence.weight))?;
+        Some((&PRODUCTS[*product], Some(evidence.first_place.clone())))
     }
 
     fn describe(&self, product: &Product) -> Observation {
@@ -380,7 +394,9 @@ fn position(engine: Engine) -> usize {
 }
 
 fn merge(from: Findings, into: &mut Findings) {
-    from.all.into_iter().for_each(|finding| into.add(finding));
+    for finding in from.all {
+        into.add(finding);
+    }
     into.unknown.extend(from.unknown);
     into.extensions.extend(from.extensions);
 }

@@ -71,10 +71,8 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
 
     if let Some(mail) = mail {
         let advice = texts::on_paas_goes_to_city();
-        add(
-            mail.start(),
-            Observation { advice, ..Observation::note(Subject::Mail, texts::application_sends_mail()) },
-        );
+        let note = Observation::note(Subject::Mail, texts::application_sends_mail());
+        add(mail.start(), Observation { advice, ..note });
     }
 
     if scope.is_optional(source.file) {
@@ -86,8 +84,10 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
         add(scheduler.start(), Observation::warning(Subject::Cron, message, texts::make_them_cron_jobs_or()));
     }
 
-    for write in ABSOLUTE_WRITE.captures_iter(&source.text).filter(|write| !write[1].starts_with("/var/tmp"))
-    {
+    for write in ABSOLUTE_WRITE.captures_iter(&source.text) {
+        if write[1].starts_with("/var/tmp") {
+            continue;
+        }
         let message = texts::code_writes_to_outside_package(&&write[1]);
         let advice = texts::list_directory_under_writable_in();
         add(write.get_match().start(), Observation::warning(Subject::Files, message, advice));
@@ -101,9 +101,8 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
         add(test.start(), Observation::warning(Subject::Https, message, texts::set_trust_proxy_or_remove()));
     }
 
-    if (source.file.contains("conf") || source.file.contains("sett") || source.file.contains("application."))
-        && let Some(base) = BASE_PATH.captures(&source.text)
-    {
+    let is_settings = ["conf", "sett", "application."].iter().any(|part| source.file.contains(part));
+    if is_settings && let Some(base) = BASE_PATH.captures(&source.text) {
         let offset = base.get_match().start();
         if !before(&source.text, offset, 1).ends_with('_') {
             add(offset, Observation::note(Subject::Prefix, texts::setting_expects_url_path(&&base[1])));
@@ -129,25 +128,29 @@ pub(super) fn windows(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Fin
 
     if source.syntax == Syntax::Php {
         for include in INCLUDE.captures_iter(&source.text) {
-            let written = include[1].replace('\\', "/");
-            let places =
-                [path::parent(source.file), ""].map(|base| path::normalise(&format!("./{base}/{written}")));
-            let places: Vec<String> = places.into_iter().flatten().collect();
-            if written == include[1] && places.iter().any(|place| scope.index.has(place)) {
-                continue;
-            }
-
-            if let Some(file) = scope
-                .index
-                .files
-                .iter()
-                .find(|file| places.iter().any(|place| place.eq_ignore_ascii_case(file)))
-            {
+            if let Some(file) = found_only_on_windows(scope, source, &include[1]) {
                 let message = texts::only_windows_finds_under_name(&file);
                 warn(include.get_match().start(), message, texts::use_forward_slashes_capitals_file());
             }
         }
     }
+}
+
+/// The file that an `include` of PHP finds only on Windows, which accepts backslashes and ignores case.
+fn found_only_on_windows<'a>(scope: &'a Scope<'_>, source: &Source<'_>, included: &str) -> Option<&'a str> {
+    let with_slashes = included.replace('\\', "/");
+    let bases = [path::parent(source.file), ""];
+    let candidates: Vec<String> =
+        bases.iter().filter_map(|base| path::normalise(&format!("./{base}/{with_slashes}")).ok()).collect();
+
+    let works_on_linux = with_slashes == included && candidates.iter().any(|file| scope.index.has(file));
+    if works_on_linux {
+        return None;
+    }
+
+    let mut files = scope.index.files.iter();
+    let file = files.find(|file| candidates.iter().any(|candidate| candidate.eq_ignore_ascii_case(file)))?;
+    Some(file)
 }
 
 pub(super) fn uploads(source: &Source<'_>, settings: &Settings, findings: &mut Findings) {
@@ -163,21 +166,13 @@ pub(super) fn uploads(source: &Source<'_>, settings: &Settings, findings: &mut F
 /// Turns crontab lines that run a script of the package into cron jobs. Such lines in a manual are only
 /// reported.
 pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, findings: &mut Findings) {
-    let is_crontab = |file: &str| {
-        file.to_lowercase().contains("cron")
-            && ["", "txt", "cron", "crontab", "tab"].contains(&&*path::extension(file))
-    };
-    let is_manual = |file: &str| {
-        depth(file) == 0 && ["readme", "install"].iter().any(|prefix| file.to_lowercase().starts_with(prefix))
-    };
-
     let mut jobs: Vec<CronJob> = Vec::new();
     for file in scope.index.own(|file| is_crontab(file) || is_manual(file)) {
         for (line, text) in (1..).zip(scope.index.text(file).lines()) {
-            let Some(entry) = CRON_LINE.captures(text).filter(|captures| captures[1].contains(['*', '@']))
-            else {
+            let Some(entry) = CRON_LINE.captures(text) else { continue };
+            if !entry[1].contains(['*', '@']) {
                 continue;
-            };
+            }
 
             let schedule = entry[1].split_whitespace().collect::<Vec<_>>().join(" ");
             let job = if is_crontab(file) { job(scope, &schedule, &entry[2], jobs.len()) } else { None };
@@ -214,11 +209,20 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
     }
 }
 
+fn is_crontab(file: &str) -> bool {
+    file.to_lowercase().contains("cron")
+        && ["", "txt", "cron", "crontab", "tab"].contains(&&*path::extension(file))
+}
+
+fn is_manual(file: &str) -> bool {
+    depth(file) == 0 && ["readme", "install"].iter().any(|prefix| file.to_lowercase().starts_with(prefix))
+}
+
 fn job(scope: &Scope<'_>, schedule: &str, command: &str, position: usize) -> Option<CronJob> {
     let script = SCRIPT.captures(command)?;
     // Find the longest suffix of the script's path on the old server that exists in the package.
-    let mut ends = std::iter::successors(Some(&script[2]), |path| Some(path.split_once('/')?.1));
-    let file = ends.find(|end| scope.index.has(end))?;
+    let mut suffixes = std::iter::successors(Some(&script[2]), |path| Some(path.split_once('/')?.1));
+    let file = suffixes.find(|suffix| scope.index.has(suffix))?;
     let stem = path::file_name(file).split('.').next()?.to_lowercase().replace('_', "-");
 
     Some(CronJob {

@@ -87,9 +87,12 @@ pub(super) fn is_default(password: &str) -> bool {
 pub(super) fn is_hash_of_default(hash: &str) -> bool {
     // The algorithm may come first, as in `SHA1:` or `{MD5}`.
     let hash = hash.rsplit([':', '}']).next().unwrap_or(hash);
-    let start = if [32, 40, 64].contains(&hash.len()) { hash.get(..16) } else { None };
-    start
-        .is_some_and(|start| DEFAULT_HASHES.split_whitespace().any(|known| known.eq_ignore_ascii_case(start)))
+    if ![32, 40, 64].contains(&hash.len()) {
+        return false;
+    }
+
+    let Some(start) = hash.get(..16) else { return false };
+    DEFAULT_HASHES.split_whitespace().any(|known| known.eq_ignore_ascii_case(start))
 }
 
 pub(crate) fn is_password_name(name: &str) -> bool {
@@ -108,7 +111,12 @@ pub(super) fn is_read(scope: &Scope<'_>, file: &str) -> bool {
         || file.ends_with(".properties");
     let is_sample =
         SAMPLES.iter().any(|word| path::file_name(&file).contains(word)) || file.contains("compose");
-    !is_sample && (!scope.is_product || is_settings && (depth(&file) <= 2 || !scope.is_optional(&file)))
+    if is_sample {
+        return false;
+    }
+
+    // In a large application, only the settings count.
+    !scope.is_product || (is_settings && (depth(&file) <= 2 || !scope.is_optional(&file)))
 }
 
 /// The hard-coded addresses of databases, in lower case. Without a login in the same file, the address of another server
@@ -131,8 +139,8 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
     };
     if let Some((offset, _)) = source.strings_from(0).find(is_unsafe_key) {
         let advice = texts::production_needs_new_random_key();
-        report
-            .add(offset, Observation::warning(Subject::Password, texts::secret_key_still_template(), advice));
+        let warning = Observation::warning(Subject::Password, texts::secret_key_still_template(), advice);
+        report.add(offset, warning);
     }
 }
 
@@ -185,9 +193,12 @@ impl<'a> Report<'a> {
             }
         }
 
-        for (offset, string) in
-            source.strings_from(0).filter(|(_, string)| string.contains("dbname=") && !string.contains(':'))
-        {
+        for (offset, string) in source.strings_from(0) {
+            let is_keyword_string = string.contains("dbname=") && !string.contains(':');
+            if !is_keyword_string {
+                continue;
+            }
+
             for keyword in KEYWORD_STRING.captures_iter(string) {
                 match &keyword[1] {
                     "host" => self.host(offset, &keyword[2]),
@@ -280,23 +291,19 @@ impl<'a> Report<'a> {
     }
 
     fn password(&mut self, offset: usize, password: &str) {
-        let observation = match password {
-            _ if is_computed(password) => return,
-            "" => Observation::warning(
-                Subject::Password,
-                texts::database_password_empty(),
-                texts::change_on_present_server_managed(),
-            ),
-            _ if is_default(password) => Observation::warning(
-                Subject::Password,
-                texts::database_password_well_known_default(),
-                texts::change_on_present_server_managed(),
-            ),
-            _ => Observation::warning(
-                Subject::Login,
-                texts::database_password_written_in_package(),
-                texts::everybody_who_has_package_knows(),
-            ),
+        if is_computed(password) {
+            return;
+        }
+
+        let observation = if password.is_empty() {
+            let message = texts::database_password_empty();
+            Observation::warning(Subject::Password, message, texts::change_on_present_server_managed())
+        } else if is_default(password) {
+            let message = texts::database_password_well_known_default();
+            Observation::warning(Subject::Password, message, texts::change_on_present_server_managed())
+        } else {
+            let message = texts::database_password_written_in_package();
+            Observation::warning(Subject::Login, message, texts::everybody_who_has_package_knows())
         };
         self.add(offset, observation);
     }

@@ -50,10 +50,16 @@ static RUN_GUARD: LazyLock<Regex> = LazyLock::new(|| {
 });
 static MAPFILE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?ism)^\s*MAP\s.*^\s*LAYER\s"));
 
+/// Software that the application needs, and that the runtimes lack.
+struct Need {
+    observation: Observation,
+    /// The Debian package that provides the software, or an empty name.
+    package: String,
+}
+
 #[derive(Default)]
 pub(super) struct Native {
-    /// Requirements, each with the Debian package that provides it, or an empty name.
-    needs: Vec<(Observation, String)>,
+    needs: Vec<Need>,
     extension_uses: Vec<(&'static str, Observation)>,
     /// Name prefixes of the features whose presence the PHP code tests before it uses them.
     tested: BTreeSet<String>,
@@ -95,10 +101,9 @@ impl Native {
                     _ => continue,
                 };
 
-                native.needs.push((
-                    Observation::warning(Subject::Native, message, advice).at(SourceLine::file(file)),
-                    String::new(),
-                ));
+                let observation =
+                    Observation::warning(Subject::Native, message, advice).at(SourceLine::file(file));
+                native.needs.push(Need { observation, package: String::new() });
             }
         }
 
@@ -110,27 +115,28 @@ impl Native {
             && let Some(extension) = name.strip_prefix("ext-")
         {
             if !PHP_EXTENSIONS.split_whitespace().any(|known| known == extension) {
-                self.needs.push((lacks_extension(extension).at(place), format!("php-{extension}")));
+                self.needs.push(Need {
+                    observation: lacks_extension(extension).at(place),
+                    package: format!("php-{extension}"),
+                });
             }
         } else if let Some((_, package)) = WRAPPERS.iter().find(|(wrapper, _)| *wrapper == name) {
             let message = texts::dependency_needs_native_software_which(&name, &package);
-            self.needs.push((
-                Observation::needs_vm(Subject::Native, message, texts::install_in_vm_oci_image()).at(place),
-                (*package).into(),
-            ));
+            let observation = lacks_software(message).at(place);
+            self.needs.push(Need { observation, package: (*package).into() });
         } else if let Some((_, other)) = COMPILED_DRIVERS.iter().find(|(driver, _)| *driver == name) {
             let message = texts::dependency_compiled_when_installed_builds(&name);
             let advice = texts::use_or_include_wheel_in(&other);
-            self.needs
-                .push((Observation::warning(Subject::Native, message, advice).at(place), String::new()));
+            let observation = Observation::warning(Subject::Native, message, advice).at(place);
+            self.needs.push(Need { observation, package: String::new() });
         }
     }
 
     fn need(&mut self, scope: &Scope<'_>, message: Text, package: &str, place: SourceLine) {
         let is_optional = scope.is_optional(&place.file);
-        let blocker =
-            Observation::needs_vm(Subject::Native, message, texts::install_in_vm_oci_image()).at(place);
-        self.needs.push((if is_optional { blocker.optional() } else { blocker }, package.to_owned()));
+        let blocker = lacks_software(message).at(place);
+        let observation = if is_optional { blocker.optional() } else { blocker };
+        self.needs.push(Need { observation, package: package.to_owned() });
     }
 
     pub fn visit(&mut self, scope: &Scope<'_>, source: &Source<'_>) {
@@ -142,21 +148,7 @@ impl Native {
                 self.visit_commands(scope, source, PHP_RUN.find_iter(&source.code).filter(is_call));
             }
             Syntax::Plain | Syntax::Xml if path::file_name(source.file) == "Aptfile" => {
-                // Accept only valid Debian package names. apt could take anything else for an option at the
-                // VM's first boot.
-                let is_package = |name: &&str| {
-                    name.starts_with(|c: char| c.is_ascii_alphanumeric())
-                        && name.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
-                };
-
-                let words = source
-                    .text
-                    .lines()
-                    .flat_map(|line| line.split('#').next().unwrap_or(line).split_whitespace());
-                for name in words.filter(is_package) {
-                    let message = texts::application_asks_for_system_package(&name);
-                    self.need(scope, message, name, scope.place_of(source.file, name));
-                }
+                self.visit_aptfile(scope, source)
             }
             Syntax::Plain | Syntax::Xml => {}
             Syntax::Class if CAN_RUN.is_match(&source.text) => self.visit_names(scope, source),
@@ -176,11 +168,25 @@ impl Native {
         let is_settings = source.syntax == Syntax::Python && source.file.contains("settings");
         if is_settings && let Some(offset) = source.text.find("django.contrib.gis") {
             let message = texts::geodjango_needs_native_libraries_gdal();
-            self.needs.push((
-                Observation::needs_vm(Subject::Native, message, texts::install_in_vm_oci_image())
-                    .at(SourceLine::of(source, offset)),
-                "gdal-bin".into(),
-            ));
+            let observation = lacks_software(message).at(SourceLine::of(source, offset));
+            self.needs.push(Need { observation, package: "gdal-bin".into() });
+        }
+    }
+
+    fn visit_aptfile(&mut self, scope: &Scope<'_>, source: &Source<'_>) {
+        // Accept only valid Debian package names. apt could take anything else for an option at the
+        // VM's first boot.
+        let is_package = |name: &&str| {
+            name.starts_with(|c: char| c.is_ascii_alphanumeric())
+                && name.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
+        };
+
+        for line in source.text.lines() {
+            let without_comment = line.split('#').next().unwrap_or(line);
+            for name in without_comment.split_whitespace().filter(is_package) {
+                let message = texts::application_asks_for_system_package(&name);
+                self.need(scope, message, name, scope.place_of(source.file, name));
+            }
         }
     }
 
@@ -293,7 +299,9 @@ impl Native {
             "mysqldump" | "mariadb-dump" | "pg_dump" => {
                 let advice = texts::managed_database_has_automatic_backups();
                 let warning = Observation { advice, ..lacks_program(name).optional() };
-                return self.needs.push((warning.at(SourceLine::of(source, offset)), String::new()));
+                let observation = warning.at(SourceLine::of(source, offset));
+                self.needs.push(Need { observation, package: String::new() });
+                return;
             }
             "java" if scope.runtime == Some(Runtime::Java) => return,
             _ => PROGRAMS.iter().find(|(known, _)| *known == name).map_or("", |(_, package)| package),
@@ -305,36 +313,41 @@ impl Native {
 
         // Treat these programs as minor in a large application, which runs many small tools only for diagnosis or as a fallback.
         let is_minor = scope.is_product && (package.is_empty() || name == "gs");
-        let need = match (is_minor, is_optional) {
-            _ if source.is_fallback(offset) => blocker.fallback(),
-            (true, _) => blocker.unlikely(),
-            (false, true) => blocker.optional(),
-            (false, false) => blocker,
+        let observation = if source.is_fallback(offset) {
+            blocker.fallback()
+        } else if is_minor {
+            blocker.unlikely()
+        } else if is_optional {
+            blocker.optional()
+        } else {
+            blocker
         };
-        self.needs.push((need, package.to_owned()));
+        self.needs.push(Need { observation, package: package.to_owned() });
     }
 
     pub fn conclude(mut self, findings: &mut Findings) {
-        for (name, mut places) in
-            self.central_uses.into_iter().filter(|(_, places)| places.len() >= CENTRAL_FILES_MIN)
-        {
+        for (name, mut places) in self.central_uses {
+            if places.len() < CENTRAL_FILES_MIN {
+                continue;
+            }
+
             let (need, package) = match PROGRAMS.iter().find(|(known, _)| *known == name) {
                 Some((_, package)) => (lacks_program(name), (*package).to_owned()),
                 None => (lacks_extension(name), extension_package(name)),
             };
             let place = self.commands.remove(name).unwrap_or_else(|| places.swap_remove(0));
-            self.needs.push((need.at(place), package));
+            self.needs.push(Need { observation: need.at(place), package });
         }
 
         for (name, usage) in self.extension_uses {
             let advice = texts::code_tests_for_first_check();
             let is_tested = self.tested.iter().any(|tested| tested.starts_with(stem(name)));
             let package = extension_package(name);
-            self.needs
-                .push((if is_tested { Observation { advice, ..usage.unlikely() } } else { usage }, package));
+            let observation = if is_tested { Observation { advice, ..usage.unlikely() } } else { usage };
+            self.needs.push(Need { observation, package });
         }
 
-        for (observation, package) in self.needs {
+        for Need { observation, package } in self.needs {
             if observation.severity == super::Severity::Blocker && !package.is_empty() {
                 findings.packages.insert(package);
             }
@@ -348,9 +361,12 @@ impl Native {
     }
 }
 
-fn lacks_program(name: &str) -> Observation {
-    let message = texts::code_runs_program_which_no(&name);
+fn lacks_software(message: Text) -> Observation {
     Observation::needs_vm(Subject::Native, message, texts::install_in_vm_oci_image())
+}
+
+fn lacks_program(name: &str) -> Observation {
+    lacks_software(texts::code_runs_program_which_no(&name))
 }
 
 fn extension_package(name: &str) -> String {
@@ -374,13 +390,15 @@ fn program(command: &str) -> Option<&str> {
             || word.parse::<u32>().is_ok()
     };
 
-    let first = command
-        .split_whitespace()
-        .find(|word| !is_wrapper(word))
-        .filter(|word| word.starts_with('/') || !word.contains('/'))?;
+    let first = command.split_whitespace().find(|word| !is_wrapper(word))?;
+    let is_relative_path = !first.starts_with('/') && first.contains('/');
+    if is_relative_path {
+        return None;
+    }
+
     let name = path::file_name(first);
     let is_name = name.len() > 1
         && name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte));
-    is_name.then_some(name).filter(|name| !name.ends_with(".exe"))
+    (is_name && !name.ends_with(".exe")).then_some(name)
 }

@@ -73,10 +73,13 @@ pub(super) fn in_sql(
     }
 
     for (statement, (_, effect)) in STATEMENTS.iter().zip(WITHHELD) {
-        // Skip psql's `\copy`, which uses the client's files, not the server's.
-        let offsets =
-            statement.find_iter(sql).map(|found| found.start()).filter(|at| !sql[..*at].ends_with('\\'));
-        found.extend(offsets.filter(|at| is_statement(*at)).map(|at| (at, withheld(&effect()))));
+        for offset in statement.find_iter(sql).map(|found| found.start()) {
+            // Skip psql's `\copy`, which uses the client's files, not the server's.
+            let is_client_command = sql[..offset].ends_with('\\');
+            if !is_client_command && is_statement(offset) {
+                found.push((offset, withheld(&effect())));
+            }
+        }
     }
 
     let start = |captures: &Captures<'_>| captures.get_match().start();
@@ -97,10 +100,8 @@ pub(super) fn in_sql(
             let message = texts::extension_not_on_allow_list(&name);
             let advice = texts::managed_database_fits_if_administrator()
                 .colon(&format!("scpctl db allow-extension {name}"));
-            found.push((
-                start(&extension),
-                Observation::needs_own_database(Subject::DatabaseRights, message, advice),
-            ));
+            let observation = Observation::needs_own_database(Subject::DatabaseRights, message, advice);
+            found.push((start(&extension), observation));
         }
     }
 
@@ -138,11 +139,13 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
 
     let mut found = in_sql(&source.text, is_statement, findings);
     if source.syntax == Syntax::Plain {
-        let options =
-            SERVER_OPTION.captures_iter(&source.text).filter(|captures| &captures[1] != "pg_stat_statements");
-        found.extend(options.map(|captures| {
-            (captures.get_match().start(), withheld(&texts::database_server_loads_plugin(&&captures[1])))
-        }));
+        for option in SERVER_OPTION.captures_iter(&source.text) {
+            let plugin = &option[1];
+            if plugin != "pg_stat_statements" {
+                let observation = withheld(&texts::database_server_loads_plugin(&plugin));
+                found.push((option.get_match().start(), observation));
+            }
+        }
     }
 
     for (offset, observation) in found {
@@ -151,12 +154,15 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
     }
 }
 
+/// Whether the text before `offset`, in the string literal around it, is something other than SQL.
 fn is_prose(source: &Source<'_>, offset: usize) -> bool {
     static SQL: LazyLock<Regex> = LazyLock::new(|| {
         pattern(
             r"(?i)^\W*$|;\s*$|\b(?:select|insert|update|create|values|returns|mysql|mariadb|psql|order by|where)\b",
         )
     });
-    let start = source.strings[source.strings.partition_point(|string| string.end <= offset)].start;
+
+    let enclosing = source.strings.partition_point(|string| string.end <= offset);
+    let start = source.strings[enclosing].start;
     !SQL.is_match(before(&source.text, offset, offset - start))
 }

@@ -58,12 +58,17 @@ enum Form {
 
 impl Form {
     fn recorded(self, engine: Engine) -> String {
-        format!("{} {}", if self == Self::Managed { "managed" } else { "container" }, engine.word())
+        let form = match self {
+            Self::Managed => "managed",
+            Self::Container => "container",
+        };
+        format!("{form} {}", engine.word())
     }
 
     fn parse(recorded: &str) -> Option<(Self, Engine)> {
         let (form, engine) = recorded.split_once(' ')?;
-        Some((if form == "managed" { Self::Managed } else { Self::Container }, Engine::from_word(engine)?))
+        let form = if form == "managed" { Self::Managed } else { Self::Container };
+        Some((form, Engine::from_word(engine)?))
     }
 }
 
@@ -115,29 +120,40 @@ impl Service {
 
     /// The logins that the container image creates.
     fn logins(&self, engine: Engine, read_file: ReadFile<'_>) -> Vec<v1::StatedLogin> {
-        let secret = |names: &[&str]| self.secret(names, read_file);
-        if engine == Engine::Postgres {
-            let user = secret(&["POSTGRES_USER"]).unwrap_or_else(|| "postgres".into());
-            let is_trusted =
-                self.variable(&["POSTGRES_HOST_AUTH_METHOD"]).is_some_and(|method| method == "trust");
-            let password = if is_trusted { Some(String::new()) } else { secret(&["POSTGRES_PASSWORD"]) };
-            let database = secret(&["POSTGRES_DB"]).or_else(|| Some(user.clone()));
-            return password
-                .map(|password| v1::StatedLogin { user, password, database })
-                .into_iter()
-                .collect();
+        match engine {
+            Engine::Postgres => self.postgres_login(read_file).into_iter().collect(),
+            Engine::Mysql => self.mysql_logins(read_file),
         }
+    }
 
+    fn postgres_login(&self, read_file: ReadFile<'_>) -> Option<v1::StatedLogin> {
+        let secret = |names: &[&str]| self.secret(names, read_file);
+        let user = secret(&["POSTGRES_USER"]).unwrap_or_else(|| "postgres".into());
+        let is_trusted =
+            self.variable(&["POSTGRES_HOST_AUTH_METHOD"]).is_some_and(|method| method == "trust");
+        let password = if is_trusted { Some(String::new()) } else { secret(&["POSTGRES_PASSWORD"]) };
+        let database = secret(&["POSTGRES_DB"]).or_else(|| Some(user.clone()));
+        Some(v1::StatedLogin { user, password: password?, database })
+    }
+
+    fn mysql_logins(&self, read_file: ReadFile<'_>) -> Vec<v1::StatedLogin> {
+        let secret = |names: &[&str]| self.secret(names, read_file);
         let allows_empty =
             self.variable(&["MARIADB_ALLOW_EMPTY_ROOT_PASSWORD", "MYSQL_ALLOW_EMPTY_PASSWORD"]);
         let root_password =
             secret(&["MARIADB_ROOT_PASSWORD", "MYSQL_ROOT_PASSWORD"]).or(allows_empty.map(|_| String::new()));
-        let root = root_password.map(|password| ("root".to_owned(), password));
-        let own =
-            secret(&["MARIADB_USER", "MYSQL_USER"]).zip(secret(&["MARIADB_PASSWORD", "MYSQL_PASSWORD"]));
+        let user = secret(&["MARIADB_USER", "MYSQL_USER"]);
+        let password = secret(&["MARIADB_PASSWORD", "MYSQL_PASSWORD"]);
         let database = secret(&["MARIADB_DATABASE", "MYSQL_DATABASE"]);
-        let login = |(user, password)| v1::StatedLogin { user, password, database: database.clone() };
-        own.into_iter().chain(root).map(login).collect()
+
+        let mut logins = Vec::new();
+        if let (Some(user), Some(password)) = (user, password) {
+            logins.push(v1::StatedLogin { user, password, database: database.clone() });
+        }
+        if let Some(password) = root_password {
+            logins.push(v1::StatedLogin { user: "root".to_owned(), password, database });
+        }
+        logins
     }
 
     /// The oldest managed version that can replace the image's version. Software for PostgreSQL 11 may read
@@ -146,9 +162,11 @@ impl Service {
         let numbers = |text: &str| text.split('.').map_while(|part| part.parse().ok()).collect::<Vec<u32>>();
         let (_, tag) = self.image();
         let mut wanted = numbers(tag.split('-').next()?);
-        let (length, oldest) = if engine == Engine::Postgres { (1, 12) } else { (2, 10) };
-        wanted.truncate(length);
-        wanted.first().filter(|major| **major >= oldest)?;
+        let (series_length, oldest_major) = if engine == Engine::Postgres { (1, 12) } else { (2, 10) };
+        wanted.truncate(series_length);
+        if *wanted.first()? < oldest_major {
+            return None;
+        }
 
         Software::Engine(engine)
             .recipes()
@@ -194,7 +212,9 @@ fn database_in<'a>(url: &'a str, host: &str) -> Option<&'a str> {
         return None;
     }
     let (authority, rest) = LoginUrl::read(url).place().split_once('/')?;
-    rest.split('?').next().filter(|path| !path.is_empty() && authority.split(':').next() == Some(host))
+    let database = rest.split('?').next()?;
+    let is_on_host = authority.split(':').next() == Some(host);
+    (is_on_host && !database.is_empty()).then_some(database)
 }
 
 impl Project {
@@ -257,18 +277,23 @@ impl Project {
         let service = &self.services[name];
         let earlier = before.and_then(|before| self.earlier(name, before));
         let engine = service.engine().or(earlier.map(|(_, engine)| engine))?;
-        let lists = [(Form::Container, &options.containers), (Form::Managed, &options.managed)];
-        let stated =
-            lists.iter().find(|(_, names)| names.iter().any(|listed| listed == name)).map(|(form, _)| *form);
+        let stated = if options.containers.iter().any(|listed| listed == name) {
+            Some(Form::Container)
+        } else if options.managed.iter().any(|listed| listed == name) {
+            Some(Form::Managed)
+        } else {
+            None
+        };
         let obstacle = self.obstacle(name, engine, has_files);
         let detected = if obstacle.is_some() { Form::Container } else { Form::Managed };
         let form = earlier.map(|(form, _)| form).or(stated).unwrap_or(detected);
 
         let place = &service.place;
         let report = &mut self.report;
-        if stated.is_some_and(|stated| stated != form)
-            || matches!(earlier, Some((Form::Managed, earlier_engine)) if earlier_engine != engine)
-        {
+        let changes_form = stated.is_some_and(|stated| stated != form);
+        let changes_engine =
+            matches!(earlier, Some((Form::Managed, earlier_engine)) if earlier_engine != engine);
+        if changes_form || changes_engine {
             let remedy = texts::push_file_under_another_name();
             report.refuse(place, texts::data_in_another_kind_database(), remedy);
         } else if form == Form::Managed {
@@ -314,9 +339,10 @@ impl Project {
         }
 
         let engine = service.engine()?;
-        if program.services.iter().any(|(other, spec)| {
-            other == name || !self.services.contains_key(other) && service.shares_data(spec)
-        }) {
+        let was_container = program.services.iter().any(|(other, spec)| {
+            other == name || (!self.services.contains_key(other) && service.shares_data(spec))
+        });
+        if was_container {
             return Some((Form::Container, engine));
         }
 
@@ -376,7 +402,7 @@ impl Project {
         let others = || self.services.iter().filter(|(other, _)| *other != name).map(|(_, other)| other);
         let values = || others().flat_map(|other| other.env.values());
         let hosts = || service.spec.aliases.iter().map(String::as_str).chain([name]);
-        let is_other = |url: &String| {
+        let names_other_database = |url: &String| {
             hosts()
                 .filter_map(|host| database_in(url, host))
                 .any(|named| schema.is_none_or(|own| own != named))
@@ -385,24 +411,21 @@ impl Project {
         let has_user = service
             .variable(&["MARIADB_USER", "MYSQL_USER", "MARIADB_USER_FILE", "MYSQL_USER_FILE"])
             .is_some();
-        let obstacles = [
-            (
-                service.spec.entrypoint.is_some() || service.settings(engine).is_none(),
-                texts::command_has_options_managed_database(),
-            ),
-            (schema.is_none(), texts::names_no_database_own_so()),
-            (
-                engine == Engine::Mysql && (!has_user || values().any(|value| value == "root")),
-                texts::application_logs_in_as_root(),
-            ),
-            (values().any(is_other), texts::another_service_uses_second_database()),
-            (others().any(|other| service.shares_data(&other.spec)), texts::another_service_mounts_data()),
-            (
-                others().any(|other| other.engine() == Some(engine)),
-                texts::file_has_several_databases_engine(),
-            ),
-        ];
 
+        let has_own_command = service.spec.entrypoint.is_some() || service.settings(engine).is_none();
+        let logs_in_as_root = engine == Engine::Mysql && (!has_user || values().any(|value| value == "root"));
+        let has_second_database = values().any(names_other_database);
+        let is_data_shared = others().any(|other| service.shares_data(&other.spec));
+        let has_second_server = others().any(|other| other.engine() == Some(engine));
+
+        let obstacles = [
+            (has_own_command, texts::command_has_options_managed_database()),
+            (schema.is_none(), texts::names_no_database_own_so()),
+            (logs_in_as_root, texts::application_logs_in_as_root()),
+            (has_second_database, texts::another_service_uses_second_database()),
+            (is_data_shared, texts::another_service_mounts_data()),
+            (has_second_server, texts::file_has_several_databases_engine()),
+        ];
         obstacles.into_iter().find_map(|(applies, why)| applies.then_some(why))
     }
 }

@@ -53,12 +53,18 @@ impl Reader<'_> {
         for node in of_swarm.into_iter().chain(keys.get("labels")) {
             match &node.value {
                 Value::List(list) => {
-                    labels
-                        .extend(list.iter().map(|item| entry(&item.place, item.text().unwrap_or_default())));
+                    for item in list {
+                        let (name, label) = entry(&item.place, item.text().unwrap_or_default());
+                        labels.insert(name, label);
+                    }
                 }
-                Value::Map(map) => labels.extend(map.iter().map(|(name, value)| {
-                    entry(&value.place, &format!("{name}={}", value.text().unwrap_or_default()))
-                })),
+                Value::Map(map) => {
+                    for (name, value) in map {
+                        let line = format!("{name}={}", value.text().unwrap_or_default());
+                        let (name, label) = entry(&value.place, &line);
+                        labels.insert(name, label);
+                    }
+                }
                 Value::Null | Value::Text(_) => {}
             }
         }
@@ -73,7 +79,8 @@ impl Reader<'_> {
 
 fn entry(place: &Place, line: &str) -> (String, (Place, String)) {
     let (name, value) = line.split_once('=').unwrap_or((line, ""));
-    (name.trim().to_lowercase(), (Place { key: "labels".into(), ..place.clone() }, value.trim().to_owned()))
+    let place = Place { key: "labels".into(), ..place.clone() };
+    (name.trim().to_lowercase(), (place, value.trim().to_owned()))
 }
 
 impl Project {
@@ -156,8 +163,8 @@ fn rule_scopes(rule: &str) -> Vec<Scope> {
     for matcher in PATH.captures_iter(rule) {
         for path in matcher[2].split(['`', '"']).skip(1).step_by(2) {
             // Traefik 2 has patterns in braces. Close everything below the text before them.
-            let (literal, has_pattern) =
-                path.split_once('{').map_or((path, false), |(start, _)| (start, true));
+            let literal = path.split_once('{').map_or(path, |(start, _)| start);
+            let has_pattern = literal.len() < path.len();
             let closed = match matcher.get(1).map(|kind| kind.as_str()) {
                 Some("Regexp") => from_pcre(path),
                 None if !has_pattern => matching(format!("^{}/?$", escape(literal))),

@@ -38,7 +38,10 @@ pub(super) fn count(text: &str) -> Checked<u32> {
 }
 
 pub(super) fn positive(text: &str) -> Checked<u32> {
-    Some(count(text)?).filter(|count| *count > 0).ok_or_else(|| "it must be at least 1".to_owned())
+    match count(text)? {
+        0 => Err("it must be at least 1".to_owned()),
+        number => Ok(number),
+    }
 }
 
 pub(super) fn seconds(text: &str) -> Checked<u32> {
@@ -61,10 +64,10 @@ pub(super) fn instances(instances: Instances) -> Checked<Instances> {
 
 /// Rejects unprintable text, because paths and PHP settings are written into the web server's configuration.
 fn printable(text: &str) -> Checked<&str> {
-    match text.contains(|c: char| c.is_control() || c == '"') {
-        true => Err(format!("{text:?} contains a quotation mark or a control character")),
-        false => Ok(text.trim()),
+    if text.contains(|c: char| c.is_control() || c == '"') {
+        return Err(format!("{text:?} contains a quotation mark or a control character"));
     }
+    Ok(text.trim())
 }
 
 /// Validates a path in the package; the result is empty for its root.
@@ -74,9 +77,11 @@ pub(super) fn relative(text: &str) -> Checked<String> {
 }
 
 pub(super) fn entry_path(text: &str) -> Checked<String> {
-    Some(relative(text)?)
-        .filter(|path| !path.is_empty())
-        .ok_or_else(|| format!("{text:?} is the whole package"))
+    let path = relative(text)?;
+    if path.is_empty() {
+        return Err(format!("{text:?} is the whole package"));
+    }
+    Ok(path)
 }
 
 /// Validates a directory: relative to the package, or absolute in the sandbox.
@@ -112,19 +117,21 @@ pub(super) fn allowed(text: &str) -> Checked<String> {
 }
 
 pub(super) fn package(text: &str) -> Checked<String> {
-    match scp_model::unit::root::is_package_name(text) {
-        true => Ok(text.to_owned()),
-        false => Err(format!("{text:?} is not the name of a Debian package, such as imagemagick")),
+    if !scp_model::unit::root::is_package_name(text) {
+        return Err(format!("{text:?} is not the name of a Debian package, such as imagemagick"));
     }
+    Ok(text.to_owned())
 }
 
 pub(super) fn writable(text: &str) -> Checked<String> {
-    Some(directory(text)?).filter(|path| path.starts_with('/')).ok_or_else(|| {
-        format!(
+    let path = directory(text)?;
+    if !path.starts_with('/') {
+        return Err(format!(
             "{text:?} is in the package, which is always writable. List it under shared to keep its files, or \
              write an absolute path outside {CODE_DIR}"
-        )
-    })
+        ));
+    }
+    Ok(path)
 }
 
 /// Normalises a prefix to have a leading slash and no trailing one; empty for `/`.
@@ -177,13 +184,13 @@ pub fn parse_health(text: &str) -> Result<HealthKind, String> {
 }
 
 pub(super) fn env_name(text: &str) -> Checked<String> {
-    match !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'=') {
-        true => Ok(text.to_owned()),
-        false => Err(format!(
-            "{:?} is not a variable's name: use letters, digits and '_'",
-            text.split_inclusive('=').next().unwrap_or_default()
-        )),
+    let is_name = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'=');
+    if !is_name {
+        // What follows an equals sign may be a secret.
+        let without_value = text.split_inclusive('=').next().unwrap_or_default();
+        return Err(format!("{without_value:?} is not a variable's name: use letters, digits and '_'"));
     }
+    Ok(text.to_owned())
 }
 
 /// Validates a command, or a variable's value.
@@ -196,11 +203,11 @@ pub(super) fn free_text(text: &str) -> Checked<String> {
 }
 
 pub(super) fn php_name(text: &str) -> Checked<String> {
-    match !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
-    {
-        true => Ok(text.to_owned()),
-        false => Err(format!("{text:?} is not a setting of php.ini")),
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if text.is_empty() || !text.bytes().all(is_allowed) {
+        return Err(format!("{text:?} is not a setting of php.ini"));
     }
+    Ok(text.to_owned())
 }
 
 pub(super) fn php_value(text: &str) -> Checked<String> {
@@ -214,12 +221,11 @@ pub(super) fn php_value(text: &str) -> Checked<String> {
 pub(super) fn scheme(text: &str) -> Checked<String> {
     let scheme = text.trim().trim_end_matches("://");
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "+-._:".contains(c);
-    match scheme.starts_with(|c: char| c.is_ascii_alphabetic()) && scheme.chars().all(is_allowed) {
-        true => Ok(scheme.to_owned()),
-        false => {
-            Err("it is not a URL scheme: write for example \"postgres\" or \"mysql+pymysql\"".to_owned())
-        }
+    let is_scheme = scheme.starts_with(|c: char| c.is_ascii_alphabetic()) && scheme.chars().all(is_allowed);
+    if !is_scheme {
+        return Err("it is not a URL scheme: write for example \"postgres\" or \"mysql+pymysql\"".to_owned());
     }
+    Ok(scheme.to_owned())
 }
 
 pub(super) fn schedule(text: &str) -> Checked<String> {
@@ -227,13 +233,14 @@ pub(super) fn schedule(text: &str) -> Checked<String> {
     let zone = zone.map(crate::time_zone::checked).transpose()?;
     let fields: Vec<&str> = text.split_whitespace().collect();
     let is_field = |field: &&str| field.chars().all(|c| c.is_ascii_alphanumeric() || "*/,-".contains(c));
-    match (fields.len() == 5 && fields.iter().all(is_field)) || SCHEDULE_WORDS.contains(&text.trim()) {
-        true => Ok(in_zone(&fields.join(" "), zone.as_deref())),
-        false => Err(format!(
+    let has_five_fields = fields.len() == 5 && fields.iter().all(is_field);
+    if !has_five_fields && !SCHEDULE_WORDS.contains(&text.trim()) {
+        return Err(format!(
             "{text:?} is not a schedule: write minute, hour, day, month and weekday, such as \"30 2 * * *\", or \
              \"@daily\""
-        )),
+        ));
     }
+    Ok(in_zone(&fields.join(" "), zone.as_deref()))
 }
 
 pub(super) fn shared(directories: Vec<SharedDirectory>) -> Checked<Vec<SharedDirectory>> {
@@ -273,12 +280,16 @@ pub(super) fn validate(mut settings: Settings) -> Checked<Settings> {
     type Check = fn(&str) -> Checked<String>;
 
     fn each<'a>(key: &str, texts: impl IntoIterator<Item = &'a mut String>, check: Check) -> Checked<()> {
-        texts.into_iter().try_for_each(|text| check(text).map(|checked| *text = checked)).map_err(named(key))
+        for text in texts {
+            *text = check(text).map_err(named(key))?;
+        }
+        Ok(())
     }
 
     fn keys<V>(key: &str, map: &mut BTreeMap<String, V>, check: Check) -> Checked<()> {
         let checked = std::mem::take(map).into_iter().map(|(name, value)| Ok((check(&name)?, value)));
-        checked.collect::<Checked<_>>().map(|checked| *map = checked).map_err(named(key))
+        *map = checked.collect::<Checked<BTreeMap<String, V>>>().map_err(named(key))?;
+        Ok(())
     }
 
     fn named(key: &str) -> impl Fn(String) -> String {

@@ -41,23 +41,14 @@ fn php(source: &Source<'_>) -> Vec<Range<usize>> {
         .captures_iter(&source.text)
         .filter(|captures| !source.is_in_string(captures.get_match().start()));
 
-    let guarded = |test: regex::Captures<'_>| {
-        let range = guarded_by(source, test.get_match().start())?;
-        // `if (!function_exists('own')) { function own() … }` is not fallback code if `own` is the
-        // application's own function: it only prevents a second definition.
-        let own = test.get(1).map(|name| name.as_str()).filter(|name| {
-            !name.is_empty() && !BUILT_IN.split_whitespace().any(|start| name.starts_with(start))
-        });
-
-        let defines = |name| {
-            ["function", "class"]
-                .iter()
-                .any(|keyword| source.code[range.clone()].contains(&format!("{keyword} {name}")))
-        };
-        (!own.is_some_and(defines)).then_some(range)
-    };
-    let mut ranges: Vec<Range<usize>> = tests.take(TESTS_MAX).filter_map(guarded).collect();
-
+    let mut ranges: Vec<Range<usize>> = Vec::new();
+    for test in tests.take(TESTS_MAX) {
+        let Some(range) = guarded_by(source, test.get_match().start()) else { continue };
+        let tested_name = test.get(1).map_or("", |name| name.as_str());
+        if !is_own_definition(&source.code, &range, tested_name) {
+            ranges.push(range);
+        }
+    }
     if ranges.is_empty() {
         return ranges;
     }
@@ -75,6 +66,15 @@ fn php(source: &Source<'_>) -> Vec<Range<usize>> {
     ranges
 }
 
+/// Whether a range of `code` defines `name`, a function or class of the application itself. Then
+/// `if (!function_exists('own')) { function own() … }` is not fallback code: it only prevents a second definition.
+fn is_own_definition(code: &str, range: &Range<usize>, name: &str) -> bool {
+    if name.is_empty() || BUILT_IN.split_whitespace().any(|prefix| name.starts_with(prefix)) {
+        return false;
+    }
+    ["function", "class"].iter().any(|keyword| code[range.clone()].contains(&format!("{keyword} {name}")))
+}
+
 /// Returns the code that depends on the feature test at offset `test`: all branches of its `if`, or of its
 /// `?:`.
 fn guarded_by(source: &Source<'_>, test: usize) -> Option<Range<usize>> {
@@ -82,10 +82,8 @@ fn guarded_by(source: &Source<'_>, test: usize) -> Option<Range<usize>> {
     let start = code[..test].rfind([';', '{', '}']).map_or(0, |at| at + 1);
     let Some(head) = IF.find(&code[start..]) else {
         let end = end_of_statement(source, test);
-        return ["?", "&&", "||"]
-            .iter()
-            .any(|operator| code[test..end].contains(operator))
-            .then_some(test..end);
+        let is_conditional = ["?", "&&", "||"].iter().any(|operator| code[test..end].contains(operator));
+        return is_conditional.then_some(test..end);
     };
 
     let after_condition = |opened: usize| (source.rest_of_block(opened).end + 1).min(code.len());
@@ -106,16 +104,18 @@ fn guarded_by(source: &Source<'_>, test: usize) -> Option<Range<usize>> {
     }
 
     let enclosing = source.rest_of_block(end).end;
-    Some(test..if returns && enclosing < code.len() { enclosing } else { end })
+    if returns && enclosing < code.len() { Some(test..enclosing) } else { Some(test..end) }
 }
 
 /// The offset after the block or the statement that starts at an offset.
 fn end_of_statement(source: &Source<'_>, start: usize) -> usize {
     let code = &source.code;
-    let rest = source.code[start..].trim_start();
-    let end = match rest.starts_with('{') {
-        true => source.rest_of_block(code.len() - rest.len() + 1).end,
-        false => rest.find(';').map_or(code.len(), |at| code.len() - rest.len() + at),
+    let rest = code[start..].trim_start();
+    let rest_start = code.len() - rest.len();
+    let end = if rest.starts_with('{') {
+        source.rest_of_block(rest_start + 1).end
+    } else {
+        rest.find(';').map_or(code.len(), |at| rest_start + at)
     };
     (end + 1).min(code.len())
 }

@@ -86,25 +86,21 @@ fn warn_of_version(found: &mut Detection) {
         Need::Current | Need::Later => return,
     };
 
-    if found
-        .php
-        .constraint
-        .as_ref()
-        .is_some_and(|constraint| !constraint::admits(constraint, version::CURRENT))
+    if let Some(required) = &found.php.constraint
+        && !constraint::admits(required, version::CURRENT)
     {
         return;
     }
 
     let constructs = found.php.constructs.iter().filter(|construct| construct.removed_in == removed_in);
-    found.findings.extend(constructs.take(LEGACY_FINDINGS_MAX).map(|construct| Finding {
-        line: construct.line,
-        cause: Some(Cause::OutdatedPhp),
-        ..Finding::new(
-            Topic::Warning,
-            &construct.file,
-            scp_model::texts::sentences(&construct.description, &advice),
-        )
-    }));
+    for construct in constructs.take(LEGACY_FINDINGS_MAX) {
+        let reason = scp_model::texts::sentences(&construct.description, &advice);
+        found.findings.push(Finding {
+            line: construct.line,
+            cause: Some(Cause::OutdatedPhp),
+            ..Finding::new(Topic::Warning, &construct.file, reason)
+        });
+    }
 }
 
 fn composer(index: &Index<'_>, manifest: &Value, found: &mut Detection) {
@@ -185,11 +181,9 @@ fn directories_in(index: &Index<'_>, root: &str, file: &str, text: &str) -> Vec<
         if !is_absolute && let Some(directory) = existing.or(places.first().filter(has_parent)) {
             let evidence =
                 if call.is_some() { texts::line_writes() } else { texts::code_writes_files_line_names() };
-            let directory = directory.clone();
-            let file = file.to_owned();
             written.push(Written {
-                directory,
-                file,
+                directory: directory.clone(),
+                file: file.to_owned(),
                 line: Some(number),
                 evidence,
                 cause: None,

@@ -54,31 +54,27 @@ fn application(index: &Index<'_>) -> Option<Application> {
     };
     files.sort_by_key(|file| (depth(file), rank(file)));
 
-    files.into_iter().find_map(|file| {
-        let text = index.text(file);
-        let found = OBJECT.captures(&text).or_else(|| FUNCTION.captures(&text))?;
-        let is_function = found[0].starts_with("def ");
-        let is_factory = is_function && found.get(1).is_some();
+    files.into_iter().find_map(|file| application_in(index, file))
+}
 
-        let is_asgi = match found.get(2).map_or("create_app", |callee| callee.as_str()) {
-            "create_app" => {
-                let evidence = text.to_lowercase() + &dependencies(index);
-                !evidence.contains("flask")
-                    && ASGI_FRAMEWORKS.iter().any(|name| evidence.contains(&name.to_lowercase()))
-            }
-            callee => ASGI_FRAMEWORKS.contains(&callee),
-        };
+fn application_in(index: &Index<'_>, file: &str) -> Option<Application> {
+    let text = index.text(file);
+    let found = OBJECT.captures(&text).or_else(|| FUNCTION.captures(&text))?;
+    let is_function = found[0].starts_with("def ");
+    let is_factory = is_function && found.get(1).is_some();
 
-        let object = found.get(1).or(found.get(2))?;
-        let line = line_at(&text, object.start());
-        Some(Application {
-            file: file.to_owned(),
-            line,
-            object: object.as_str().to_owned(),
-            is_factory,
-            is_asgi,
-        })
-    })
+    let is_asgi = match found.get(2).map_or("create_app", |callee| callee.as_str()) {
+        "create_app" => {
+            let evidence = text.to_lowercase() + &dependencies(index);
+            !evidence.contains("flask")
+                && ASGI_FRAMEWORKS.iter().any(|name| evidence.contains(&name.to_lowercase()))
+        }
+        callee => ASGI_FRAMEWORKS.contains(&callee),
+    };
+
+    let object = found.get(1).or(found.get(2))?;
+    let line = line_at(&text, object.start());
+    Some(Application { file: file.to_owned(), line, object: object.as_str().to_owned(), is_factory, is_asgi })
 }
 
 /// The text of all lists of dependencies, in lower case.
@@ -88,16 +84,20 @@ fn dependencies(index: &Index<'_>) -> String {
 }
 
 pub(super) fn candidate(index: &Index<'_>) -> Option<Candidate> {
-    let list = index.first_of(&DEPENDENCY_FILES);
-    let (strength, file) =
-        match django::manage_py(index).map(str::to_owned).or_else(|| Some(application(index)?.file)) {
-            Some(file) if list.is_some() || depth(&file) == 0 => (Strength::EntryPoint, file),
-            Some(file) => (Strength::Code, file),
-            None => match index.first_of(&USUAL_MODULES) {
-                Some(file) => (Strength::Code, file.to_owned()),
-                None => (Strength::Hint, list?.to_owned()),
-            },
-        };
+    let dependency_file = index.first_of(&DEPENDENCY_FILES);
+    let entry_file = match django::manage_py(index) {
+        Some(manage) => Some(manage.to_owned()),
+        None => application(index).map(|application| application.file),
+    };
+
+    let (strength, file) = match entry_file {
+        Some(file) if dependency_file.is_some() || depth(&file) == 0 => (Strength::EntryPoint, file),
+        Some(file) => (Strength::Code, file),
+        None => match index.first_of(&USUAL_MODULES) {
+            Some(file) => (Strength::Code, file.to_owned()),
+            None => (Strength::Hint, dependency_file?.to_owned()),
+        },
+    };
     Some(Candidate { runtime: Runtime::Python, strength, file })
 }
 
@@ -150,7 +150,8 @@ fn server_command(index: &Index<'_>, application: &Application) -> String {
 fn gunicorn(index: &Index<'_>, base: &str, target: &str) -> String {
     let directory = if base.is_empty() { String::new() } else { format!(" --chdir {}", quoted(base)) };
     // Add no thread options if `gunicorn.conf.py` sets its own, because the command line would override it.
-    let own = index.text("gunicorn.conf.py");
-    let threads = if own.contains("worker_class") || own.contains("threads") { "" } else { GUNICORN_THREADS };
+    let config = index.text("gunicorn.conf.py");
+    let sets_threads = config.contains("worker_class") || config.contains("threads");
+    let threads = if sets_threads { "" } else { GUNICORN_THREADS };
     format!("gunicorn --bind 0.0.0.0:$PORT{threads}{directory} {}", quoted(target))
 }

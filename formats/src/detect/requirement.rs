@@ -38,68 +38,90 @@ fn numbers(version: &str) -> Vec<u32> {
     version.split('.').filter_map(|part| part.parse().ok()).take(3).collect()
 }
 
+/// Pads a version to three numbers with `filler`.
+fn padded(version: &[u32], filler: u32) -> [u32; 3] {
+    std::array::from_fn(|position| *version.get(position).unwrap_or(&filler))
+}
+
 impl Requirement {
     /// Whether any release of a series, such as `8.4` or `20`, meets the constraint. A runtime always has its series' newest patches.
     pub fn admits(&self, series: &str) -> bool {
         let series = numbers(series);
         let named = NUMBER.find_iter(&self.constraint).map(|found| numbers(found.as_str()));
-        named.filter(|version| version.starts_with(&series)).chain([series.clone()]).any(|version| {
-            [0, 99].into_iter().any(|rest| {
-                constraint::admits(
-                    &self.constraint,
-                    std::array::from_fn(|at| *version.get(at).unwrap_or(&rest)),
-                )
-            })
+        let named_in_series = named.filter(|version| version.starts_with(&series));
+
+        // Try the first and the last release of the series, and of each of its versions that the constraint names.
+        named_in_series.chain([series.clone()]).any(|version| {
+            constraint::admits(&self.constraint, padded(&version, 0))
+                || constraint::admits(&self.constraint, padded(&version, 99))
         })
     }
 
     /// Whether the requirement needs a later series than `series`.
     pub fn needs_later(&self, series: &str) -> bool {
         let series = numbers(series);
-        constraint::needs_later(&self.constraint, std::array::from_fn(|at| *series.get(at).unwrap_or(&99)))
+        constraint::needs_later(&self.constraint, padded(&series, 99))
     }
 }
 
 /// Finds the package's version requirement. A file that names one version takes precedence over one that
 /// gives a range.
 pub(super) fn find(index: &Index<'_>, runtime: Runtime) -> Option<Requirement> {
-    let stated = |file: &str, constraint: &str| {
-        let constraint: String = constraint.trim().chars().filter(|c| !c.is_control()).take(100).collect();
-        NUMBER.is_match(&constraint).then(|| Requirement { file: file.into(), constraint })
-    };
-
-    let pinned = |file: &str| {
-        let text = index.text(file);
-        let line = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'))?;
-        stated(file, NUMBER.find(line)?.as_str())
-    };
-
-    let json = |file: &str, table: &str, key: &str| {
-        stated(file, serde_json::from_str::<Value>(&index.text(file)).ok()?[table][key].as_str()?)
-    };
-    let matched =
-        |file: &str, regex: &Regex| stated(file, &regex.captures(&index.text(file))?[1].replace("~>", "~"));
     match runtime {
-        Runtime::Php => json("composer.json", "require", "php"),
-        Runtime::Python => {
-            let lists = ["pyproject.toml", "setup.cfg", "setup.py"];
-            let range = || lists.into_iter().find_map(|file| matched(file, &PYTHON_REQUIRES));
-            let django = || {
-                let file = ["requirements.txt", "pyproject.toml"]
-                    .into_iter()
-                    .find(|file| DJANGO_6.is_match(&index.text(file)));
-                stated(file?, ">=3.12")
-            };
-            pinned(".python-version").or_else(|| pinned("runtime.txt")).or_else(range).or_else(django)
+        Runtime::Php => from_json(index, "composer.json", "require", "php"),
+        Runtime::Python => from_version_file(index, ".python-version")
+            .or_else(|| from_version_file(index, "runtime.txt"))
+            .or_else(|| from_python_metadata(index))
+            .or_else(|| from_django_version(index)),
+        Runtime::Node => from_version_file(index, ".node-version")
+            .or_else(|| from_version_file(index, ".nvmrc"))
+            .or_else(|| from_json(index, "package.json", "engines", "node")),
+        Runtime::Ruby => from_version_file(index, ".ruby-version")
+            .or_else(|| from_pattern(index, "Gemfile", &GEMFILE_RUBY)),
+        Runtime::Java => {
+            // Only a minimum is required, because later Java versions run code compiled for earlier ones.
+            let (release, file) = java(index)?;
+            from_constraint(&file, &format!(">={release}"))
         }
-        Runtime::Node => pinned(".node-version")
-            .or_else(|| pinned(".nvmrc"))
-            .or_else(|| json("package.json", "engines", "node")),
-        Runtime::Ruby => pinned(".ruby-version").or_else(|| matched("Gemfile", &GEMFILE_RUBY)),
-        // Only a minimum is required, because later Java versions run code compiled for earlier ones.
-        Runtime::Java => java(index).and_then(|(release, file)| stated(&file, &format!(">={release}"))),
         Runtime::Static | Runtime::Oci => None,
     }
+}
+
+/// Returns `None` if the constraint names no version.
+fn from_constraint(file: &str, constraint: &str) -> Option<Requirement> {
+    let constraint: String = constraint.trim().chars().filter(|c| !c.is_control()).take(100).collect();
+    NUMBER.is_match(&constraint).then(|| Requirement { file: file.into(), constraint })
+}
+
+/// Reads a file that holds only a version, such as `.nvmrc`.
+fn from_version_file(index: &Index<'_>, file: &str) -> Option<Requirement> {
+    let text = index.text(file);
+    let line = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'))?;
+    from_constraint(file, NUMBER.find(line)?.as_str())
+}
+
+fn from_json(index: &Index<'_>, file: &str, table: &str, key: &str) -> Option<Requirement> {
+    let json: Value = serde_json::from_str(&index.text(file)).ok()?;
+    from_constraint(file, json[table][key].as_str()?)
+}
+
+/// Takes the constraint from the first group of `regex`.
+fn from_pattern(index: &Index<'_>, file: &str, regex: &Regex) -> Option<Requirement> {
+    let text = index.text(file);
+    let found = regex.captures(&text)?;
+    from_constraint(file, &found[1].replace("~>", "~"))
+}
+
+fn from_python_metadata(index: &Index<'_>) -> Option<Requirement> {
+    let files = ["pyproject.toml", "setup.cfg", "setup.py"];
+    files.into_iter().find_map(|file| from_pattern(index, file, &PYTHON_REQUIRES))
+}
+
+/// Django 6 needs Python 3.12.
+fn from_django_version(index: &Index<'_>) -> Option<Requirement> {
+    let files = ["requirements.txt", "pyproject.toml"];
+    let file = files.into_iter().find(|file| DJANGO_6.is_match(&index.text(file)))?;
+    from_constraint(file, ">=3.12")
 }
 
 /// The highest release of Java that the classes or `system.properties` name, with its file.
@@ -107,18 +129,24 @@ fn java(index: &Index<'_>) -> Option<(u32, String)> {
     // Skip the classes that a multi-release JAR has for later versions, which are only alternatives.
     let classes =
         index.files.iter().filter(|file| file.ends_with(".class") && !file.contains("META-INF/versions/"));
-    let compiled = classes.take(CLASSES_READ_MAX).filter_map(|file| match index.bytes(file)[..] {
-        [0xca, 0xfe, 0xba, 0xbe, _, _, high, low, ..] => {
-            Some((u16::from_be_bytes([high, low]).checked_sub(CLASS_VERSION_BASE)?.into(), file.to_string()))
-        }
-        _ => None,
+    let compiled = classes.take(CLASSES_READ_MAX).filter_map(|file| {
+        let release = release_of_class(&index.bytes(file))?;
+        Some((release, file.to_string()))
     });
 
-    let properties = index.text("system.properties");
-    let line = properties.lines().find(|line| line.trim_start().starts_with("java.runtime.version"));
-    let named = line
-        .and_then(|line| Some((*numbers(NUMBER.find(line)?.as_str()).first()?, "system.properties".into())));
-    compiled.chain(named).max()
+    let named = release_in_properties(&index.text("system.properties"));
+    compiled.chain(named.map(|release| (release, "system.properties".to_owned()))).max()
+}
+
+fn release_of_class(class: &[u8]) -> Option<u32> {
+    let [0xca, 0xfe, 0xba, 0xbe, _, _, high, low, ..] = *class else { return None };
+    let major_version = u16::from_be_bytes([high, low]);
+    major_version.checked_sub(CLASS_VERSION_BASE).map(u32::from)
+}
+
+fn release_in_properties(properties: &str) -> Option<u32> {
+    let line = properties.lines().find(|line| line.trim_start().starts_with("java.runtime.version"))?;
+    numbers(NUMBER.find(line)?.as_str()).first().copied()
 }
 
 #[cfg(test)]

@@ -192,10 +192,9 @@ fn php_root(index: &Index<'_>) -> Option<String> {
         _ if index.has("index.php") || has_root_page(index) => Some(String::new()),
         _ => {
             let has_root_code = index.files.iter().any(|file| depth(file) == 0 && file.ends_with(".php"));
-            let page = || static_root(index).map(|(root, _)| root);
-            only_shallowest(index, "index.php")
-                .or_else(page)
-                .filter(|root| !has_root_code || PHP_ROOTS.contains(&&**root))
+            let root =
+                only_shallowest(index, "index.php").or_else(|| static_root(index).map(|(root, _)| root))?;
+            (!has_root_code || PHP_ROOTS.contains(&root.as_str())).then_some(root)
         }
     }
 }
@@ -211,16 +210,29 @@ fn static_root(index: &Index<'_>) -> Option<(String, String)> {
         Some((root.to_owned(), page))
     };
 
-    let staticfile = index.text("Staticfile");
-    let named = staticfile
-        .lines()
-        .find_map(|line| path::normalise(line.strip_prefix("root:")?.trim().trim_matches(['"', '\''])).ok());
-
     // Next to a `package.json`, the root's `index.html` is a bundler's input, so prefer the built output.
-    let built = || if index.has("package.json") { built_root(index) } else { None };
-    let named = named.or_else(built).and_then(|root| with_page(&root));
-    named.or_else(|| [""].into_iter().chain(STATIC_ROOTS).find_map(with_page)).or_else(|| {
-        with_page(&only_shallowest(index, "index.html").filter(|root| !root.contains("templates"))?)
+    let mut preferred = staticfile_root(index);
+    if preferred.is_none() && index.has("package.json") {
+        preferred = built_root(index);
+    }
+    if let Some(found) = preferred.and_then(|root| with_page(&root)) {
+        return Some(found);
+    }
+
+    if let Some(found) = [""].into_iter().chain(STATIC_ROOTS).find_map(with_page) {
+        return Some(found);
+    }
+
+    let root = only_shallowest(index, "index.html")?;
+    if root.contains("templates") { None } else { with_page(&root) }
+}
+
+/// The directory that the `root:` line of a `Staticfile` names.
+fn staticfile_root(index: &Index<'_>) -> Option<String> {
+    let staticfile = index.text("Staticfile");
+    staticfile.lines().find_map(|line| {
+        let root = line.strip_prefix("root:")?.trim().trim_matches(['"', '\'']);
+        path::normalise(root).ok()
     })
 }
 
@@ -285,8 +297,9 @@ fn unrecognised(index: &Index<'_>) -> Error {
     let markers = ["package.json", "requirements.txt", "web.xml", "oci-layout"];
     let nested = index.own(|file| markers.contains(&path::file_name(file)));
     let mut sentences = vec![texts::no_runtime_was_detected_package()];
-    sentences
-        .extend(nested.first().map(|file| texts::there_push_application_own_directory(&format!("{file:?}"))));
+    if let Some(file) = nested.first() {
+        sentences.push(texts::there_push_application_own_directory(&format!("{file:?}")));
+    }
     sentences.push(texts::choose_one_use_runtime_with());
     Error::detection(Text::sentences(&sentences))
 }

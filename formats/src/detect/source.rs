@@ -154,6 +154,7 @@ pub(crate) fn before(text: &str, offset: usize, length: usize) -> &str {
     &text[start.unwrap_or(offset)..offset]
 }
 
+/// The offset after the first `end`, or the text's length if there is none.
 fn after(text: &str, end: &str) -> usize {
     text.find(end).map_or(text.len(), |at| at + end.len())
 }
@@ -235,10 +236,13 @@ fn scriptlets(mut page: &str) -> String {
 fn constants(class: &[u8]) -> String {
     let number = |at: usize| Some(usize::from(u16::from_be_bytes([*class.get(at)?, *class.get(at + 1)?])));
     let mut text = String::new();
+
+    // The number of entries is at offset 8, and the entries follow. Each starts with a tag, which determines its length.
     let mut at = 10;
     let mut entry = 1;
     while entry < number(8).unwrap_or_default() {
         let length = match class.get(at) {
+            // A text, after two bytes with its length.
             Some(1) => {
                 let length = number(at + 1).unwrap_or_default();
                 let constant =
@@ -249,6 +253,7 @@ fn constants(class: &[u8]) -> String {
             Some(7 | 8 | 16 | 19 | 20) => 2,
             Some(15) => 3,
             Some(3 | 4 | 9..=12 | 17 | 18) => 4,
+            // A `long` or a `double` counts as two entries.
             Some(5 | 6) => {
                 entry += 1;
                 8

@@ -185,9 +185,14 @@ impl Roles {
             return Action::Replace("");
         }
 
+        // The position of the object's name, which follows `ALTER KIND [IF EXISTS] [ONLY]`.
         let mut name = 1 + pattern.split(' ').count();
-        name += if statement.is(name, "IF EXISTS") { 2 } else { 0 };
-        name += usize::from(statement.is(name, "ONLY"));
+        if statement.is(name, "IF EXISTS") {
+            name += 2;
+        }
+        if statement.is(name, "ONLY") {
+            name += 1;
+        }
         self.definers.see_owner(statement, name..count - 3, &role);
 
         statement.replace(0, format!("GRANT ALL ON {kind}"));
@@ -223,12 +228,10 @@ impl Roles {
         // Owners keep all their privileges, so a statement for several roles names a restricted one in their place.
         let (owners, others): (Vec<usize>, Vec<usize>) =
             grantees.iter().partition(|at| is_owner(&statement.name(**at), owner));
-        let Some(other) = others.first().map(|at| String::from_utf8_lossy(statement.token(*at)).into_owned())
-        else {
-            return Action::Replace("");
-        };
+        let Some(&first_restricted) = others.first() else { return Action::Replace("") };
+        let substitute = String::from_utf8_lossy(statement.token(first_restricted)).into_owned();
         for at in owners {
-            statement.replace(at, other.clone());
+            statement.replace(at, substitute.clone());
         }
 
         if statement.starts("ALTER DEFAULT PRIVILEGES FOR ROLE|USER ?") {

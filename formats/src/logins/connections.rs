@@ -39,32 +39,36 @@ pub(super) fn read_calls(scope: &Scope<'_>, document: &Document<'_>, statements:
             continue;
         }
         let arguments = document.arguments(call.get_match().end());
-        let argument = |place: usize| {
-            let range = arguments.get(place)?.clone();
+        let argument = |position: usize| {
+            let range = arguments.get(position)?.clone();
             Some(scope.evaluate(document, &Expression::Code(range)))
         };
 
-        // The places of the user, which the password follows, and of the database's name.
-        let (user, name) = match call[1].to_lowercase().as_str() {
+        // The password follows the user.
+        let (user_position, database_position) = match call[1].to_lowercase().as_str() {
             "mysql_connect" | "mysql_pconnect" => (Some(1), None),
             "mysqli" | "mysqli_connect" | "mysqli_pconnect" | "real_connect" => (Some(1), Some(3)),
             "mysqli_real_connect" | "spip_connect_db" => (Some(2), Some(4)),
             "mysql_select_db" | "select_db" => (None, Some(0)),
             "mysqli_select_db" => (None, Some(1)),
             function => {
-                let string = argument(0).unwrap_or_default();
-                let is_ours = read_string(&string, statements);
-                let has_user = function == "pdo" && !string.0.starts_with("sqlite")
-                    || function == "getconnection" && is_ours;
+                let first_argument = argument(0).unwrap_or_default();
+                let is_connection_string = read_string(&first_argument, statements);
+                let has_user = (function == "pdo" && !first_argument.0.starts_with("sqlite"))
+                    || (function == "getconnection" && is_connection_string);
                 (has_user.then_some(1), None)
             }
         };
-        if let Some((place, user)) = user.and_then(|place| Some((place, argument(place)?))) {
+
+        if let Some(position) = user_position
+            && let Some(user) = argument(position)
+        {
+            let password = argument(position + 1).unwrap_or_default();
             statements.has_call = true;
-            statements.add_login(&user, &argument(place + 1).unwrap_or_default());
+            statements.add_login(&user, &password);
         }
-        if let Some(name) = name.and_then(argument) {
-            statements.add_name(&name);
+        if let Some(database) = database_position.and_then(argument) {
+            statements.add_name(&database);
         }
     }
 }
@@ -75,22 +79,26 @@ pub(super) fn read_string(value: &Value, statements: &mut Statements) -> bool {
     if url.is_none() && !value.0.contains("dbname=") {
         return false;
     }
-    let part = |group: usize| Some(decoded(url.as_ref()?.get(group)?.as_str()));
-    let keywords = url.as_ref().and_then(|url| url.get(4)).map_or(value.0.as_str(), |query| query.as_str());
+
+    let url_part = |group: usize| Some(percent_decode(url.as_ref()?.get(group)?.as_str()));
+    let query = url.as_ref().and_then(|url| url.get(4));
+    let keywords = query.map_or(value.0.as_str(), |query| query.as_str());
     let keyword = |name: &str| {
         let found = KEYWORD.captures_iter(keywords).find(|found| &found[1] == name)?;
         let text = found.get(2).or(found.get(3))?.as_str();
-        Some(if url.is_some() { decoded(text) } else { Value(text.into()) })
+        Some(if url.is_some() { percent_decode(text) } else { Value(text.into()) })
     };
 
-    if let Some(user) = keyword("user").or_else(|| part(1)) {
-        statements.add_login(&user, &keyword("password").or_else(|| part(2)).unwrap_or_default());
+    if let Some(user) = keyword("user").or_else(|| url_part(1)) {
+        let password = keyword("password").or_else(|| url_part(2)).unwrap_or_default();
+        statements.add_login(&user, &password);
     }
-    statements.add_name(&keyword("dbname").or_else(|| part(3)).unwrap_or_default());
+    let database = keyword("dbname").or_else(|| url_part(3)).unwrap_or_default();
+    statements.add_name(&database);
     true
 }
 
-fn decoded(text: &str) -> Value {
+fn percent_decode(text: &str) -> Value {
     let bytes = ESCAPE.replace_all(text.as_bytes(), |found: &regex::bytes::Captures<'_>| {
         data_encoding::HEXLOWER_PERMISSIVE.decode(&found[1]).unwrap_or_default()
     });
@@ -117,11 +125,7 @@ pub(super) fn read_commands(scope: &Scope<'_>, document: &Document<'_>, statemen
         let is_postgres = command[1].starts_with('p');
         let mut words = ARGUMENT.find_iter(&command[2]).map(|word| expand(word.as_str()));
         while let Some(word) = words.next() {
-            let (option, attached) = match word.as_bytes() {
-                [b'-', b'-', ..] => word.split_once('=').unwrap_or((&word, "")),
-                [b'-', ..] => word.split_at_checked(2).unwrap_or(("", &word)),
-                _ => ("", word.as_str()),
-            };
+            let (option, attached) = split_option(&word);
 
             let mut value = || if attached.is_empty() { words.next() } else { Some(attached.to_owned()) };
             match option {
@@ -142,5 +146,14 @@ pub(super) fn read_commands(scope: &Scope<'_>, document: &Document<'_>, statemen
             statements.add_login(&Value(user), &Value(password));
             statements.add_name(&name);
         }
+    }
+}
+
+/// Splits `--user=anna` or `-uanna` into the option and its attached value. A positional argument has an empty option.
+fn split_option(word: &str) -> (&str, &str) {
+    match word.as_bytes() {
+        [b'-', b'-', ..] => word.split_once('=').unwrap_or((word, "")),
+        [b'-', ..] => word.split_at_checked(2).unwrap_or(("", word)),
+        _ => ("", word),
     }
 }

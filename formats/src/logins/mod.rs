@@ -136,16 +136,27 @@ impl Statements {
     }
 }
 
-pub fn find(input: &Input) -> LoginScan {
-    let variables = variables_by_service(input);
-    let files = input.files.iter().filter_map(|(file, text)| {
-        let syntax =
-            if text.starts_with("#!") && text.contains("<?php") { Syntax::Php } else { syntax_of(file)? };
-        Some(Source::new(file, syntax, text.clone()))
-    });
-    let of_variables = variables.into_values().map(|text| Source::new(".env", Syntax::Plain, text));
-    let mut documents: Vec<Document<'_>> = of_variables.chain(files).map(Document::new).collect();
+/// Parses the variables and the files. Settings come first, and among them those nearest to the top directory.
+fn parse_documents(input: &Input) -> Vec<Document<'_>> {
+    let mut documents = Vec::new();
+    for text in variables_by_service(input).into_values() {
+        documents.push(Document::new(Source::new(".env", Syntax::Plain, text)));
+    }
+
+    for (file, text) in &input.files {
+        let is_php_script = text.starts_with("#!") && text.contains("<?php");
+        let syntax = if is_php_script { Some(Syntax::Php) } else { syntax_of(file) };
+        if let Some(syntax) = syntax {
+            documents.push(Document::new(Source::new(file, syntax, text.clone())));
+        }
+    }
+
     documents.sort_by_key(|document| (!is_settings(document.source.file), depth(document.source.file)));
+    documents
+}
+
+pub fn find(input: &Input) -> LoginScan {
+    let documents = parse_documents(input);
 
     let scope = Scope { env: &input.env, documents: &documents };
     let mut found: Vec<(&str, Statements)> =
@@ -195,7 +206,9 @@ pub(crate) fn users_in(package: &dyn Files, env: &BTreeMap<String, String>) -> B
     };
     // The platform sets this variable, so a default for it in the code does not count.
     input.env.entry("DB_USER".into()).or_insert_with(|| BOUND_USER.into());
-    find(&input).stated.logins.into_iter().map(|login| login.user).filter(|user| user != BOUND_USER).collect()
+
+    let logins = find(&input).stated.logins;
+    logins.into_iter().map(|login| login.user).filter(|user| user != BOUND_USER).collect()
 }
 
 fn is_path_of(word: &str, file: &str) -> bool {

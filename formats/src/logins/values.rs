@@ -126,7 +126,12 @@ impl<'a> Document<'a> {
         let mut start = range.start;
         let mut nesting = 0_i32;
         for at in range.clone() {
-            nesting += i32::from(b"([{".contains(&code[at])) - i32::from(b")]}".contains(&code[at]));
+            match code[at] {
+                b'(' | b'[' | b'{' => nesting += 1,
+                b')' | b']' | b'}' => nesting -= 1,
+                _ => {}
+            }
+
             let operator = operators.iter().find(|operator| code[at..].starts_with(operator.as_bytes()));
             if nesting == 0
                 && at >= start
@@ -173,14 +178,13 @@ fn assignment(source: &Source<'_>, found: &Captures<'_>) -> Option<Setting> {
         _ => true,
     };
 
-    (is_assignment && !source.is_in_string(start - 1)).then(|| {
-        let ends: &[u8] = if source.syntax == Syntax::Php { b",;" } else { b",;\n" };
-        Setting {
-            offset,
-            key: found[1].into(),
-            expression: Expression::Code(start..expression_end(source, start, ends)),
-        }
-    })
+    if !is_assignment || source.is_in_string(start - 1) {
+        return None;
+    }
+
+    let terminators: &[u8] = if source.syntax == Syntax::Php { b",;" } else { b",;\n" };
+    let end = expression_end(source, start, terminators);
+    Some(Setting { offset, key: found[1].into(), expression: Expression::Code(start..end) })
 }
 
 /// The offset of the first of `ends` outside brackets, or of the bracket that closes around `start`.
@@ -238,6 +242,7 @@ impl Evaluation<'_> {
         if self.steps > STEPS_MAX {
             return Value::unknown();
         }
+
         let text = document.source.text.get(range.clone()).unwrap_or_default().trim();
         let alternatives = document.split(range, &["?:", "??", "||", " or "]);
         if alternatives.len() > 1 {
@@ -247,8 +252,10 @@ impl Evaluation<'_> {
             let last = if VISITOR_INPUT.is_match(text) { None } else { values.last() };
             return chosen.or(last).cloned().unwrap_or_else(Value::unknown);
         }
+
         let is_php = document.source.syntax == Syntax::Php;
-        let parts = document.split(range, &[if is_php { "." } else { "+" }]);
+        let concatenation = if is_php { "." } else { "+" };
+        let parts = document.split(range, &[concatenation]);
         if parts.len() > 1 {
             return Value(parts.iter().map(|part| self.code(document, part).0).collect());
         }
@@ -260,10 +267,7 @@ impl Evaluation<'_> {
         } else if let Some(content) = quoted('\'').or_else(|| quoted('"')) {
             Value(content.replace("\\'", "'").replace("\\\"", "\"").replace("\\\\", "\\"))
         } else if let Some(variable) = ENVIRONMENT.captures(text) {
-            let call = document.source.code.get(range.clone()).and_then(|code| code.find('('));
-            let default = call.and_then(|at| document.arguments(range.start + at + 1).get(1).cloned());
-            let value = self.variable(&variable[1]);
-            value.or_else(|| Some(self.code(document, &default?))).unwrap_or_else(Value::unknown)
+            self.variable_or_default(document, range, &variable[1])
         } else if text.eq_ignore_ascii_case("null") {
             Value::default()
         } else if REFERENCE.is_match(text) {
@@ -279,8 +283,10 @@ impl Evaluation<'_> {
         let replaced = INTERPOLATION.replace_all(text, |found: &Captures<'_>| {
             if let Some(escaped) = found.get(1) {
                 let is_escape = ["$", "\"", "\\"].contains(&escaped.as_str());
-                return found[usize::from(is_escape)].to_owned();
+                let text = if is_escape { escaped.as_str() } else { &found[0] };
+                return text.to_owned();
             }
+
             let name = found.get(2).or(found.get(3)).or(found.get(5)).map_or("", |name| name.as_str());
             let is_settings = matches!(document.source.syntax, Syntax::Plain | Syntax::Xml);
             let from_env = if is_settings { self.scope.env.get(name).cloned() } else { None };
@@ -288,6 +294,18 @@ impl Evaluation<'_> {
             from_env.or(default).unwrap_or_else(|| self.reference(document, name, offset).0)
         });
         Value(replaced.into_owned())
+    }
+
+    /// Evaluates code such as `env('DB_USER', 'anna')`, whose second argument is the variable's default.
+    fn variable_or_default(&mut self, document: &Document<'_>, range: &Range<usize>, name: &str) -> Value {
+        let parenthesis = document.source.code.get(range.clone()).and_then(|code| code.find('('));
+        let default = parenthesis.and_then(|at| document.arguments(range.start + at + 1).get(1).cloned());
+
+        match (self.variable(name), default) {
+            (Some(value), _) => value,
+            (None, Some(default)) => self.code(document, &default),
+            (None, None) => Value::unknown(),
+        }
     }
 
     /// An environment variable, which frameworks also take from `.env` files.

@@ -82,19 +82,13 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
     }
 
     let devices = devices(items);
-    let of = |kinds: &[&str]| {
-        let is_wanted =
-            |item: &&Device<'_>| item.field("ResourceType").is_some_and(|kind| kinds.contains(&kind));
-        devices.iter().filter(is_wanted).collect::<Vec<_>>()
-    };
+    let cd_drives = of_types(&devices, &[CD, DVD]);
+    let hard_drives = of_types(&devices, &[DISK, LOGICAL_DISK]);
+    let cd = cd_drives.iter().find_map(|drive| medium(&envelope, drive));
 
     let vbox = system.child("Machine").and_then(|machine| machine.child("Hardware"));
-    let drives = of(&[CD, DVD]);
-    let cd = drives.iter().find_map(|drive| medium(&envelope, drive));
-    let is_on = |key| setting(section, key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
     let vbox_type = |name| vbox?.child(name)?.attribute("type");
     let firmware = setting(section, "firmware").or(vbox_type("Firmware")).map(firmware);
-    let hard_drives = of(&[DISK, LOGICAL_DISK]);
 
     let mut properties = Properties::new();
     add_properties(&envelope, configuration, &mut properties);
@@ -109,19 +103,18 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
 
     Ok(ExportedVm {
         name: usable_name(system.field("Name").or(system.attribute("id")).unwrap_or_default()),
-        vcpus: of(&[PROCESSOR]).last().map_or(Ok(1), |item| quantity(item))?,
-        memory_mib: memory_mib(of(&[MEMORY]).last().ok_or("it states no memory size")?)?,
+        vcpus: of_types(&devices, &[PROCESSOR]).last().map_or(Ok(1), |item| quantity(item))?,
+        memory_mib: memory_mib(of_types(&devices, &[MEMORY]).last().ok_or("it states no memory size")?)?,
         firmware,
-        secure_boot: firmware == Some(Firmware::Uefi)
-            && (is_on("bootOptions.efiSecureBootEnabled") || is_on("uefi.secureBoot.enabled")),
+        secure_boot: firmware == Some(Firmware::Uefi) && has_secure_boot(section),
         tpm: devices.iter().any(|item| item.field("ResourceSubType") == Some("vmware.vtpm"))
             || vbox_type("TrustedPlatformModule").is_some_and(|kind| kind != "None"),
         clock: clock(system, vbox),
         lacks_ahci_driver: guest(system) == Guest::WindowsBeforeVista,
         disks,
-        cd_drive: !drives.is_empty(),
+        cd_drive: !cd_drives.is_empty(),
         cd: cd.map(|id| file(&envelope, id)).transpose()?,
-        cards: cards(&of(&[ETHERNET]), vbox)?,
+        cards: cards(&of_types(&devices, &[ETHERNET]), vbox)?,
         has_properties: system.within("ProductSection", "Property").next().is_some(),
         omitted_disks: omitted_disks(&envelope, &devices, &hard_drives, cd),
         configurations: configurations(&envelope)
@@ -131,6 +124,19 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
     })
 }
 
+fn of_types<'a, 'b>(devices: &'b [Device<'a>], resource_types: &[&str]) -> Vec<&'b Device<'a>> {
+    devices
+        .iter()
+        .filter(|device| device.field("ResourceType").is_some_and(|kind| resource_types.contains(&kind)))
+        .collect()
+}
+
+fn has_secure_boot(section: &Element) -> bool {
+    let is_on = |key| setting(section, key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    is_on("bootOptions.efiSecureBootEnabled") || is_on("uefi.secureBoot.enabled")
+}
+
+/// Converts a VM's name to a valid one: drops accents, and joins its words with hyphens.
 fn usable_name(name: &str) -> String {
     let name: String = name.nfkd().filter(|c| !is_combining_mark(*c)).collect();
     let words = name.split(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c));
@@ -244,9 +250,8 @@ fn guest(system: &Element) -> Guest {
     let names = [os.attribute("osType"), os.field("OSType"), os.field("Description")];
     for name in names.into_iter().flatten() {
         let name = name.to_ascii_lowercase().replace(' ', "");
-        if let Some(version) =
-            name.split_once("windows").map(|(_, version)| version).or(name.strip_prefix("win"))
-        {
+        let after_windows = name.split_once("windows").map(|(_, version)| version);
+        if let Some(version) = after_windows.or(name.strip_prefix("win")) {
             let is_old = BEFORE_VISTA.into_iter().any(|old| version.starts_with(old));
             return if is_old { Guest::WindowsBeforeVista } else { Guest::Windows };
         }
@@ -338,7 +343,8 @@ fn disks(
         };
 
         let is_boot = boot.is_some() && item.field("InstanceID") == boot;
-        disks.push(((!is_boot, position.unwrap_or(usize::MAX)), disk));
+        let rank = (!is_boot, position.unwrap_or(usize::MAX));
+        disks.push((rank, disk));
     }
 
     disks.sort_by_key(|(rank, _)| *rank);
@@ -367,15 +373,25 @@ fn omitted_disks<'a>(
     drives: &[&Device<'a>],
     cd: Option<&'a str>,
 ) -> Vec<String> {
-    let empty = drives.iter().filter(|drive| drive.field("HostResource").is_none());
-    let empty = empty.map(|drive| drive.field("ElementName").unwrap_or("a drive without a name").to_owned());
+    let mut omitted = Vec::new();
+    for drive in drives {
+        if drive.field("HostResource").is_none() {
+            omitted.push(drive.field("ElementName").unwrap_or("a drive without a name").to_owned());
+        }
+    }
+
     let mut seen: BTreeSet<&str> =
         drives.iter().filter_map(|drive| medium(envelope, drive)).chain(cd).collect();
     let listed = envelope.within("DiskSection", "Disk").filter_map(|disk| disk.attribute("fileRef"));
-    let unused = listed
-        .chain(devices.iter().filter_map(|device| medium(envelope, device)))
-        .filter(|id| seen.insert(*id));
-    empty.chain(unused.filter_map(|id| Some(file(envelope, id).ok()?.name))).collect()
+    let inserted = devices.iter().filter_map(|device| medium(envelope, device));
+    for id in listed.chain(inserted) {
+        if seen.insert(id)
+            && let Ok(unused) = file(envelope, id)
+        {
+            omitted.push(unused.name);
+        }
+    }
+    omitted
 }
 
 fn disk(envelope: &Element, disk: &Element, id: &str, properties: &Properties) -> Result<Disk, String> {
@@ -405,16 +421,17 @@ fn cards(items: &[&Device<'_>], vbox: Option<&Element>) -> Result<Vec<Card>, Str
     let mut items = items.to_vec();
     items.sort_by_key(|item| item.field("AddressOnParent").and_then(|slot| slot.parse::<u64>().ok()));
 
-    let card = |item: &Device<'_>| {
+    let mut cards = Vec::new();
+    for item in items {
         let adapter = adapters.next();
         let is_unplugged = matches!(item.field("AutomaticAllocation"), Some("false" | "0"))
             || adapter.is_some_and(|adapter| adapter.attribute("cable") == Some("false"));
         let of_vbox = adapter.and_then(|adapter| adapter.attribute("MACAddress"));
         let address = item.field("Address").or(of_vbox).filter(|text| !text.is_empty());
         let network = item.field("Connection").unwrap_or_default().to_owned();
-        Ok(Card { network, mac: address.map(mac).transpose()?, is_unplugged })
-    };
-    items.into_iter().map(card).collect()
+        cards.push(Card { network, mac: address.map(mac).transpose()?, is_unplugged });
+    }
+    Ok(cards)
 }
 
 fn mac(text: &str) -> Result<String, String> {

@@ -116,10 +116,10 @@ static PLACEHOLDER: LazyLock<Regex> = LazyLock::new(|| {
 
 /// Whether a file is a settings file with a password.
 pub(super) fn is_in_settings(name: &str, head: &[u8]) -> bool {
-    let own = path::file_name(name).to_ascii_lowercase();
+    let file_name = path::file_name(name).to_ascii_lowercase();
     let is_settings = is_listed(SETTINGS_FORMATS, &path::extension(name))
         || is_unknown_format(name)
-        || SETTINGS_NAMES.iter().any(|part| own.contains(part));
+        || SETTINGS_NAMES.iter().any(|part| file_name.contains(part));
     is_settings && is_in_file(name, head)
 }
 
@@ -133,8 +133,8 @@ pub(super) fn is_in_file(name: &str, content: &[u8]) -> bool {
     let extension = path::extension(name);
     let is_unknown = is_unknown_format(name) && !is_listed(SETTINGS_FORMATS, &extension);
     let is_plain = is_unknown || is_listed(PLAIN_FORMATS, &extension);
-    let has_key = text.contains("PRIVATE KEY-----\\nMI");
-    has_key || Source { text: &text, place: Place::of(name), is_plain }.has_password()
+    let has_private_key = text.contains("PRIVATE KEY-----\\nMI");
+    has_private_key || Source { text: &text, place: Place::of(name), is_plain }.has_password()
 }
 
 /// Whether code or a command has a password.
@@ -204,14 +204,15 @@ impl Value {
         let pair = format!("{key}={value}");
         let is_of_database = key.starts_with("db");
         let has_digit = value.contains(|letter: char| letter.is_ascii_digit());
-        let is_prose = !has_digit && !value.is_ascii()
-            || !is_of_database && (value.contains(' ') || ENTRY.is_match(&pair));
+        let is_non_ascii_word = !has_digit && !value.is_ascii();
+        let is_prose =
+            is_non_ascii_word || (!is_of_database && (value.contains(' ') || ENTRY.is_match(&pair)));
         let is_term = !is_of_database && TERM.is_match(&pair);
-        let is_fixed = is_listed(NOT_PASSWORDS, &word) || WORD.is_match(&word) || word == key;
+        let is_keyword = is_listed(NOT_PASSWORDS, &word) || WORD.is_match(&word) || word == key;
 
-        if (is_fixed || is_prose || is_term) && LABEL.is_match(&word) {
+        if (is_keyword || is_prose || is_term) && LABEL.is_match(&word) {
             Some(Self::Label)
-        } else if is_fixed {
+        } else if is_keyword {
             None
         } else if is_prose {
             Some(Self::Prose)
@@ -236,6 +237,13 @@ enum Neighbours {
 }
 
 impl Neighbours {
+    /// The clearest part of a login near `offset`. `parts` are in the order of their offsets.
+    fn around(offset: usize, parts: &[(usize, Self)]) -> Self {
+        let first = parts.partition_point(|(start, _)| start + NEIGHBOUR_BYTES_MAX < offset);
+        let near = parts[first..].iter().take_while(|(start, _)| *start <= offset + NEIGHBOUR_BYTES_MAX);
+        near.map(|(_, part)| *part).max().unwrap_or(Self::Absent)
+    }
+
     fn of(value: &str) -> Self {
         let is_technical = ["localhost", "root"].contains(&value)
             || value.contains(|letter: char| letter.is_ascii_digit() || "._".contains(letter));
@@ -272,9 +280,7 @@ impl Source<'_> {
         let has_labels = values.iter().any(|(_, value)| *value == Value::Label);
         let parts = self.login_parts();
         values.iter().any(|&(offset, value)| {
-            let first = parts.partition_point(|(start, _)| start + NEIGHBOUR_BYTES_MAX < offset);
-            let near = parts[first..].iter().take_while(|(start, _)| *start <= offset + NEIGHBOUR_BYTES_MAX);
-            let neighbours = near.map(|(_, part)| *part).max().unwrap_or(Neighbours::Absent);
+            let neighbours = Neighbours::around(offset, &parts);
             let has_login = neighbours != Neighbours::Absent;
 
             match (self.place, value) {
@@ -294,7 +300,9 @@ impl Source<'_> {
     /// The possible passwords, with their offsets.
     fn values(&self) -> Vec<(usize, Value)> {
         let mut forms = vec![&QUOTED, &DEFINED, &CALL, &ELEMENT, &URL, &KEYWORD, &CLIENT];
-        forms.extend(self.is_plain.then_some(&PLAIN));
+        if self.is_plain {
+            forms.push(&PLAIN);
+        }
 
         let matches = forms.into_iter().flat_map(|form| form.captures_iter(self.text));
         matches.filter_map(|found| Some((found.get(0)?.start(), Value::of(&found)?))).collect()

@@ -117,6 +117,7 @@ impl<'a> Review<'a> {
         for shared in privacy.shared.iter().filter_map(|shared| path::normalise(shared).ok()) {
             add(&shared, "in a shared directory", None);
         }
+
         let stated = Settings {
             runtime: Some(privacy.program.runtime.into()),
             command: privacy.program.command.clone(),
@@ -127,10 +128,12 @@ impl<'a> Review<'a> {
         for uploads in detected.into_iter().map(|shared| shared.path).chain(usual_directories(&index)) {
             add(&uploads, "in a directory for uploads", Some(Holds::DocumentsBelow));
         }
+
         let written = privacy.written.iter().filter_map(|written| path::normalise(written).ok());
         for parent in written.map(|written| path::parent(&written).to_owned()).collect::<BTreeSet<_>>() {
             add(&parent, "in a directory that the application writes to", Some(Holds::Documents));
         }
+
         for guard in index.own_named(".htaccess").into_iter().filter(|guard| denies_all(&index.text(guard))) {
             let path = path::parent(guard).to_owned();
             directories.push(DataDirectory { path, reason: CLOSED, holds: Holds::DocumentsBelow });
@@ -142,16 +145,16 @@ impl<'a> Review<'a> {
 
     fn by_path(&self, name: &str) -> Option<Verdict> {
         let Privacy { program, omit, keep, .. } = self.privacy;
-        let own = path::file_name(name);
-        let extension = path::extension(own);
-        let is_env = own == ".env" || own.starts_with(".env.");
+        let file_name = path::file_name(name);
+        let extension = path::extension(file_name);
+        let is_env = file_name == ".env" || file_name.starts_with(".env.");
         let url = name
             .strip_prefix(&program.document_root)
             .map(|rest| format!("/{}", rest.trim_start_matches('/')));
         let is_closed = is_listed(DOCUMENTS, &extension) && url.is_some_and(|url| self.closed.contains(&url));
         let directory = self.directories.iter().find(|directory| directory.contains(name));
 
-        Some(Verdict::Omit(match (directory, Private::by_name(own)) {
+        Some(Verdict::Omit(match (directory, Private::by_name(file_name)) {
             _ if covers(omit, name) => "named by --omit".into(),
             _ if covers(keep, name) => return Some(Verdict::Publish),
             _ if covers(&program.overlays, name) => "a local file that was laid over the package".into(),
@@ -244,10 +247,10 @@ impl Package {
         let mut omitted = Vec::new();
         let mut with_password = Vec::new();
         for (name, file) in tree.files() {
-            match review
+            let verdict = review
                 .verdict(name, file)
-                .map_err(|error| Error::io(format!("cannot read {name:?}: {error}")))?
-            {
+                .map_err(|error| Error::io(format!("cannot read {name:?}: {error}")))?;
+            match verdict {
                 Verdict::Publish => {}
                 Verdict::Omit(reason) => omitted.push(Omitted { path: name.to_owned(), reason }),
                 Verdict::HasPassword => with_password.push(name.replace(char::is_control, "?")),
@@ -260,7 +263,9 @@ impl Package {
             )));
         }
 
-        omitted.iter().for_each(|omitted| self.remove_file(&omitted.path));
+        for file in &omitted {
+            self.remove_file(&file.path);
+        }
         Ok(omitted)
     }
 }

@@ -14,7 +14,7 @@ use crate::{
 /// The settings kept from earlier pushes. They rank below the stated ones, and above the detected ones.
 pub fn settings(before: &v1::App, prepared: &Prepared) -> Settings {
     let shared = before.mounts.iter().map(|mount| SharedDirectory { path: mount.path.clone(), share: None });
-    let shared = Some(shared.collect::<Vec<_>>()).filter(|shared| !shared.is_empty());
+    let shared = if before.mounts.is_empty() { None } else { Some(shared.collect::<Vec<_>>()) };
     let Ok(program) = Program::try_from(&before.program) else {
         return Settings { shared, ..Settings::default() };
     };
@@ -56,14 +56,17 @@ fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_file
     kept.runtime = Some(RuntimeChoice { runtime: before.runtime, root: before.root });
     kept.command =
         before.command.filter(|command| found.command.as_ref().is_none_or(|found| !is_like(command, found)));
-    kept.document_root = Some(before.document_root).filter(|root| is_undecided && !root.is_empty());
+    if is_undecided && !before.document_root.is_empty() {
+        kept.document_root = Some(before.document_root);
+    }
 
     if has_no_files {
         kept.build = if found.build.is_none() { before.build_command } else { None };
         kept.release = if found.release.is_none() { before.release_command } else { None };
         kept.inner_tls = (before.has_inner_tls && found.inner_tls.is_none()).then_some(true);
-        kept.writable =
-            Some(before.writable.into_iter().collect::<Vec<_>>()).filter(|paths| !paths.is_empty());
+        if !before.writable.is_empty() {
+            kept.writable = Some(before.writable.into_iter().collect::<Vec<_>>());
+        }
         kept.php = before.php_settings;
         kept.php.retain(|name, _| name != WEB_PREPEND && !found.php.contains_key(name));
     }
@@ -75,9 +78,14 @@ fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_file
 /// the module or file that they start. Thread options are ignored, because release 0.3 added none.
 fn is_like(command: &str, detected: &str) -> bool {
     let [command, detected] = [command, detected].map(|text| text.replace(GUNICORN_THREADS, ""));
-    let own = command.split(' ');
-    let detected = detected.split(' ');
-    own.clone().count() == detected.clone().count() && own.zip(detected).filter(|(a, b)| a != b).count() <= 1
+    let words = command.split(' ');
+    let detected_words = detected.split(' ');
+    if words.clone().count() != detected_words.clone().count() {
+        return false;
+    }
+
+    let differences = words.zip(detected_words).filter(|(word, detected_word)| word != detected_word);
+    differences.count() <= 1
 }
 
 /// Whether the web server would newly serve a directory in which the application has kept files, or serve its PHP files as text.

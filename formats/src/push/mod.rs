@@ -160,8 +160,9 @@ impl Plan {
         if self.is_newly_persistent() && !self.is_composed() {
             self.mode = Mode::Disposable;
             let workers = std::mem::take(&mut self.program.services).into_keys();
-            self.changes
-                .extend(workers.map(|name| texts::not_started_because_workers_need(&name)).map(String::from));
+            for name in workers {
+                self.changes.push(String::from(texts::not_started_because_workers_need(&name)));
+            }
         }
         self
     }
@@ -200,9 +201,10 @@ impl Plan {
     pub fn demand(&self, name: &str, before: Option<&v1::App>) -> v1::CapacityQuery {
         if let Some(before) = before {
             let present = composed::total_memory_mib(&before.program, before.memory_mib, None);
-            let larger = Some(self.memory_mib(Some(before))).filter(|mib| *mib > present);
-            let instance_memory_mib = larger.unwrap_or(0);
-            let resized_app = larger.map(|_| name.to_owned());
+            let wanted = self.memory_mib(Some(before));
+            let grows = wanted > present;
+            let instance_memory_mib = if grows { wanted } else { 0 };
+            let resized_app = grows.then(|| name.to_owned());
             return v1::CapacityQuery { instance_memory_mib, resized_app, ..v1::CapacityQuery::default() };
         }
 
@@ -251,11 +253,13 @@ impl Plan {
         };
         let dropped = before.into_iter().flat_map(composed::variables_of_file).map(|name| (name, None));
 
+        let packages = settings.packages.unwrap_or_default();
+        let involves_packages =
+            !packages.is_empty() || before.is_some_and(|before| !before.packages.is_empty());
+
         AppChange {
             program: Some(program),
-            packages: Some(settings.packages.unwrap_or_default()).filter(|packages| {
-                !packages.is_empty() || before.is_some_and(|before| !before.packages.is_empty())
-            }),
+            packages: involves_packages.then_some(packages),
             mounts: Some(mounts),
             persistent_share: is_new.then(|| owner.own_share()),
             inherited_directories,
@@ -291,7 +295,10 @@ fn check_restrictions(all: &[Restriction], prepared: &Prepared, before: Option<&
         Scope::Site => !prepared.is_staff_only(before),
         Scope::Unknown | Scope::Missing(_) => true,
     };
-    all.iter().find(is_lost).map_or(Ok(()), |lost| Err(Error::settings(lost.finding().to_string())))
+    match all.iter().find(is_lost) {
+        Some(lost) => Err(Error::settings(lost.finding().to_string())),
+        None => Ok(()),
+    }
 }
 
 /// Converts the minimum and maximum number of instances for the API. A count above 255 becomes 255, which the

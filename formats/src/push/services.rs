@@ -117,7 +117,8 @@ fn own_share(name: &str, app: Option<&v1::App>) -> String {
     let usual = joined(name, "files");
     let mut mounted = app.iter().flat_map(|app| &app.mounts).map(|mount| &mount.share);
     let persistent = app.and_then(|app| app.persistent_share.as_ref());
-    persistent.or_else(|| mounted.find(|share| is_numbered(share, &usual))).cloned().unwrap_or(usual)
+    let existing = persistent.or_else(|| mounted.find(|share| is_numbered(share, &usual)));
+    existing.cloned().unwrap_or(usual)
 }
 
 impl<'a> Owner<'a> {
@@ -216,7 +217,9 @@ impl<'a> Owner<'a> {
         wanted: &WantedDatabase,
         found: Option<&Database>,
     ) -> Result<Option<DatabaseCreate>, Refusal> {
-        let (name, Some(engine)) = (&wanted.name, wanted.engine.map(Engine::word)) else { return Ok(None) };
+        let Some(engine) = wanted.engine.map(Engine::word) else { return Ok(None) };
+        let name = &wanted.name;
+
         match found {
             Some(found) if found.engine == engine => Ok(None),
             Some(found) => Err(Refusal {
@@ -275,14 +278,12 @@ impl<'a> Owner<'a> {
             ..DatabaseChange::default()
         };
 
-        let (own, password) = match &user {
-            Some(user) if bound.is_none() => (Some(user.name.clone()), Some(user.password.clone())),
-            _ => (None, None),
-        };
+        // A temporary user for an import is not bound.
+        let new_user = if bound.is_none() { user.as_ref() } else { None };
         let bind = AppBind {
             database: database.id.clone(),
-            user: own,
-            password,
+            user: new_user.map(|user| user.name.clone()),
+            password: new_user.map(|user| user.password.clone()),
             schema: Some(schema.clone()),
             any_login: wanted.any_login,
             until_logins_found: wanted.until_logins_found,
@@ -290,12 +291,8 @@ impl<'a> Owner<'a> {
             scheme: wanted.scheme.clone(),
         };
 
-        Binding {
-            change: Some(change).filter(|change| *change != DatabaseChange::default()),
-            user,
-            schema,
-            bind,
-        }
+        let change = if change == DatabaseChange::default() { None } else { Some(change) };
+        Binding { change, user, schema, bind }
     }
 
     /// The name of the application's own database user. A new application does not take the user of an earlier

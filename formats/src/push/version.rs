@@ -27,22 +27,20 @@ impl Plan {
         }
 
         let language = self.program.runtime.clone();
-        let Some(default) = city
+        let default = city
             .runtimes
             .iter()
-            .find(|runtime| runtime.default && series(&language, &runtime.name).is_some())
-        else {
-            return check_runtime(&self.program, city);
-        };
-
+            .find(|runtime| runtime.default && series(&language, &runtime.name).is_some());
         check_runtime(&self.program, city)?;
+        let Some(default) = default else { return Ok(()) };
         let Some(required) = self.requirement.clone() else { return Ok(()) };
 
         let current = before
             .filter(|before| before.program.runtime == language)
             .and_then(|before| before.runtime_version.as_deref());
-        let is_admitted = |name: &str| series(&language, name).is_none_or(|series| required.admits(series));
         let kept = self.program.root.clone().or(current.map(str::to_owned));
+
+        let is_admitted = |name: &str| series(&language, name).is_none_or(|series| required.admits(series));
         let needs_later =
             |name: &str| series(&language, name).is_some_and(|series| required.needs_later(series));
         match kept {

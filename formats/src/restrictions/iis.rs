@@ -42,7 +42,8 @@ pub(super) fn read(
 
     let mut scopes = section(&root, url);
     for location in root.all("location") {
-        match path::normalise(location.attribute("path").unwrap_or_default().trim_start_matches(['~', '/'])) {
+        let relative_path = location.attribute("path").unwrap_or_default().trim_start_matches(['~', '/']);
+        match path::normalise(relative_path) {
             Ok(inner) => scopes.extend(section(location, &path::join(url, &inner))),
             Err(_) => scopes.push(Scope::Unknown),
         }
@@ -72,8 +73,11 @@ fn section(settings: &Element, url: &str) -> Vec<Scope> {
         paths
     };
     let entries = |list: &str| descendants(settings, list).into_iter().flat_map(|list| list.all("add"));
-    let mut scopes =
-        Vec::from_iter(audience(settings).map(|admits| Scope::of(&format!("/{url}"), whole(), admits)));
+
+    let mut scopes = Vec::new();
+    if let Some(admits) = audience(settings) {
+        scopes.push(Scope::of(&format!("/{url}"), whole(), admits));
+    }
 
     for segment in entries("hiddenSegments").filter_map(|entry| entry.attribute("segment")) {
         scopes.push(Scope::of(segment, below(format!("/{}(?:/|$)", escape(segment))), Admits::Nobody));
@@ -116,31 +120,47 @@ fn audience(settings: &Element) -> Option<Admits> {
 
 /// Reads the rules of ASP.NET (`allow`, `deny`) and those of IIS (`add`, `remove`, `clear`).
 fn authorization(list: &Element) -> Option<Admits> {
-    let is_grant =
-        |rule: &&Element| rule.name == "allow" || rule.name == "add" && has(rule, "accessType", "Allow");
-    let is_for_visitors = |rule: &Element| has(rule, "users", "*") || has(rule, "users", "?");
-    let is_denial =
-        |rule: &&Element| !is_grant(rule) && ["deny", "add"].contains(&&*rule.name) && is_for_visitors(rule);
-    let is_open = |rule: &&Element| is_grant(rule) && is_for_visitors(rule);
-
-    let rules = || list.children.iter();
-    let denial = rules().take_while(|rule| rule.name != "allow" || !is_open(rule)).find(is_denial);
+    let rules = &list.children;
+    // The first rule that matches decides, so a denial after an `allow` for all visitors has no effect.
+    let denial = rules
+        .iter()
+        .take_while(|rule| rule.name != "allow" || !admits_visitors(rule))
+        .find(|rule| denies_visitors(rule));
     let drops_default =
-        rules().any(|rule| rule.name == "clear" || rule.name == "remove" && is_for_visitors(rule));
-    let has_guests =
-        rules().any(|rule| is_grant(&rule)) || denial.is_some_and(|rule| has(rule, "users", "?"));
-    let is_restricted = denial.is_some() || drops_default && !rules().any(|rule| is_open(&rule));
-    is_restricted.then_some(if has_guests { Admits::Some } else { Admits::Nobody })
+        rules.iter().any(|rule| rule.name == "clear" || (rule.name == "remove" && is_for_visitors(rule)));
+
+    let has_guests = rules.iter().any(is_grant) || denial.is_some_and(|rule| has(rule, "users", "?"));
+    let admits = if has_guests { Admits::Some } else { Admits::Nobody };
+    let is_restricted = denial.is_some() || (drops_default && !rules.iter().any(admits_visitors));
+    is_restricted.then_some(admits)
+}
+
+fn is_grant(rule: &Element) -> bool {
+    rule.name == "allow" || (rule.name == "add" && has(rule, "accessType", "Allow"))
+}
+
+/// Whether a rule applies to all users (`*`) or to anonymous ones (`?`).
+fn is_for_visitors(rule: &Element) -> bool {
+    has(rule, "users", "*") || has(rule, "users", "?")
+}
+
+fn admits_visitors(rule: &Element) -> bool {
+    is_grant(rule) && is_for_visitors(rule)
+}
+
+fn denies_visitors(rule: &Element) -> bool {
+    !is_grant(rule) && ["deny", "add"].contains(&&*rule.name) && is_for_visitors(rule)
 }
 
 fn rewrite_rule(rule: &Element, base: &str) -> Option<Scope> {
     let action = rule.child("action")?;
-    let is_denial = action.attribute("statusCode").is_some_and(|status| status.starts_with('4'));
+    let is_denial = action.attribute("statusCode").is_some_and(|status| status.starts_with('4'))
+        || has(action, "type", "AbortRequest");
     let inputs: Vec<&str> =
         rule.within("conditions", "add").filter_map(|test| test.attribute("input")).collect();
     let is_filter =
         !inputs.is_empty() && inputs.iter().all(|input| FILTERS.iter().any(|name| input.contains(name)));
-    if !(is_denial || has(action, "type", "AbortRequest")) || is_filter || has(rule, "enabled", "false") {
+    if !is_denial || is_filter || has(rule, "enabled", "false") {
         return None;
     }
 
@@ -149,11 +169,12 @@ fn rewrite_rule(rule: &Element, base: &str) -> Option<Scope> {
     if has(test, "negate", "true") {
         return Some(Scope::Unknown);
     }
-    // The rule sees the path below its directory, without a leading slash.
-    let pattern = match has(rule, "patternSyntax", "Wildcard") || has(rule, "patternSyntax", "ExactMatch") {
-        true => format!("^{}$", escape(url).replace(r"\*", ".*")),
-        false => url.to_owned(),
-    };
+
+    let is_glob = has(rule, "patternSyntax", "Wildcard") || has(rule, "patternSyntax", "ExactMatch");
+    let pattern = if is_glob { format!("^{}$", escape(url).replace(r"\*", ".*")) } else { url.to_owned() };
+
+    // The rule sees the path below its directory, without a leading slash, so its `^` stands for that directory.
+    // A NUL hides the `^` of each negated class from the replacement.
     let anchored = pattern.replace("[^", "\0").replace('^', &format!("{base}/")).replace('\0', "[^");
     let mut paths = from_pcre(&format!("(?i){anchored}"));
     paths.patterns.push(format!("{base}/"));

@@ -89,14 +89,20 @@ impl Scope {
 }
 
 /// Compiled [`ClosedPath`]s.
-pub struct ClosedPaths(Vec<(Vec<Regex>, Option<Regex>)>);
+pub struct ClosedPaths(Vec<CompiledPath>);
+
+struct CompiledPath {
+    patterns: Vec<Regex>,
+    except: Option<Regex>,
+}
 
 impl ClosedPaths {
     pub fn new<'a>(paths: impl IntoIterator<Item = &'a ClosedPath>) -> Result<Self, regex::Error> {
         let mut compiled = Vec::new();
         for path in paths {
             let patterns = path.patterns.iter().map(|pattern| compile(pattern)).collect::<Result<_, _>>()?;
-            compiled.push((patterns, path.except.as_deref().map(compile).transpose()?));
+            let except = path.except.as_deref().map(compile).transpose()?;
+            compiled.push(CompiledPath { patterns, except });
         }
         Ok(Self(compiled))
     }
@@ -107,7 +113,7 @@ impl ClosedPaths {
 
     /// Whether a decoded URL path is closed.
     pub fn contains(&self, path: &str) -> bool {
-        self.0.iter().any(|(patterns, except)| {
+        self.0.iter().any(|CompiledPath { patterns, except }| {
             patterns.iter().all(|pattern| pattern.is_match(path))
                 && !except.as_ref().is_some_and(|except| except.is_match(path))
         })
@@ -135,15 +141,17 @@ fn compile(pattern: &str) -> Result<Regex, regex::Error> {
 
 /// Converts a regular expression of PCRE. A negative lookahead, as in `/\.(?!well-known)`, becomes the exception.
 pub(crate) fn from_pcre(pattern: &str) -> ClosedPath {
-    let lookahead =
-        pattern.split_once("(?!").and_then(|(before, rest)| Some((before, rest.split_once(')')?)));
-    match lookahead {
-        Some((before, (excluded, after))) if !excluded.contains('(') && !before.contains('|') => ClosedPath {
+    if let Some((before, rest)) = pattern.split_once("(?!")
+        && let Some((excluded, after)) = rest.split_once(')')
+        && !excluded.contains('(')
+        && !before.contains('|')
+    {
+        return ClosedPath {
             patterns: vec![format!("{before}{after}")],
             except: Some(format!("{before}(?:{excluded})")),
-        },
-        _ => matching(pattern.to_owned()),
+        };
     }
+    matching(pattern.to_owned())
 }
 
 pub(crate) fn matching(pattern: String) -> ClosedPath {
@@ -171,18 +179,18 @@ pub(crate) fn find(
     let mut of_nginx = Vec::new();
     for file in files.iter().filter(|file| !is_in_library(file)) {
         let lower = file.to_ascii_lowercase();
-        let own = path::file_name(&lower);
-        let is_sample = is_foreign(file) || SAMPLE_WORDS.iter().any(|word| own.contains(word));
-        let is_conf = own.contains(".conf");
+        let name = path::file_name(&lower);
+        let is_sample = is_foreign(file) || SAMPLE_WORDS.iter().any(|word| name.contains(word));
+        let is_conf = name.contains(".conf");
 
-        let rules = if own == "web.config" {
+        let rules = if name == "web.config" {
             iis::read(file, read, document_root)
         } else if is_sample {
             continue;
-        } else if lower.contains("nginx") && is_conf || path::extension(own) == "nginx" {
+        } else if (lower.contains("nginx") && is_conf) || path::extension(name) == "nginx" {
             of_nginx.push(file.as_str());
             continue;
-        } else if APACHE_FILES.contains(&own) || lower.starts_with(".bp-config/httpd/") && is_conf {
+        } else if APACHE_FILES.contains(&name) || (lower.starts_with(".bp-config/httpd/") && is_conf) {
             apache::read(&read(file))
         } else if file == "static.json" && has_basic_auth(&read(file)) {
             vec![(None, Scope::Site)]
@@ -213,8 +221,12 @@ pub fn unused_paths(package: &Path, document_root: &str) -> Vec<ClosedPath> {
 
     let read = |name: &str| {
         let mut bytes = Vec::new();
-        let file = files.get(name).and_then(|name| File::open(package.join(name)).ok());
-        file.and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).ok());
+        if files.contains(name)
+            && let Ok(file) = File::open(package.join(name))
+        {
+            // After an error, use the part that was read.
+            let _ = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes);
+        }
         decode_lossy(&bytes).into_owned()
     };
     let unused = |restriction: Restriction| match restriction.scope {

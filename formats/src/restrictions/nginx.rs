@@ -124,15 +124,21 @@ fn restriction(block: &[Directive]) -> Option<(Place, Admits)> {
     };
     let admits = if block.iter().any(has_guests) { Admits::Some } else { Admits::Nobody };
 
-    let admits_some = |directive: &&Directive| {
-        let is_login = LOGINS.split_whitespace().any(|login| login == directive.name);
-        let limits_methods = directive.name == "limit_except"
-            && restriction(&directive.block).is_some_and(|(_, admits)| admits == Admits::Some);
-        let has_condition = directive.denying_condition().is_some() && directive.denied_urls().is_none();
-        is_login && !["off", "optional"].contains(&directive.first()) || limits_methods || has_condition
-    };
-    let login = block.iter().find(admits_some).map(|directive| (directive.place, Admits::Some));
-    denies_all.map(|directive| (directive.place, admits)).or(login)
+    let login = block.iter().find(|directive| admits_only_some(directive));
+    match (denies_all, login) {
+        (Some(denial), _) => Some((denial.place, admits)),
+        (None, Some(login)) => Some((login.place, Admits::Some)),
+        (None, None) => None,
+    }
+}
+
+/// Whether a directive makes a block's requests depend on a login or a condition.
+fn admits_only_some(directive: &Directive) -> bool {
+    let is_login = LOGINS.split_whitespace().any(|login| login == directive.name);
+    let limits_methods = directive.name == "limit_except"
+        && restriction(&directive.block).is_some_and(|(_, admits)| admits == Admits::Some);
+    let has_condition = directive.denying_condition().is_some() && directive.denied_urls().is_none();
+    (is_login && !["off", "optional"].contains(&directive.first())) || limits_methods || has_condition
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -202,8 +208,10 @@ impl Location {
 }
 
 fn location_restriction(block: &[Directive]) -> Option<(Place, Admits)> {
-    let hides = block.iter().find(|directive| directive.is_denial() || directive.name == "internal");
-    hides.map(|directive| (directive.place, Admits::Nobody)).or_else(|| restriction(block))
+    match block.iter().find(|directive| directive.is_denial() || directive.name == "internal") {
+        Some(denial) => Some((denial.place, Admits::Nobody)),
+        None => restriction(block),
+    }
 }
 
 fn opens(block: &[Directive]) -> bool {
@@ -324,7 +332,9 @@ struct Reader {
 impl Reader {
     /// Reads a block outside all locations.
     fn server(&mut self, block: &[Directive]) {
-        self.found.extend(restriction(block).map(|(place, _)| (place, Scope::Site)));
+        if let Some((place, _)) = restriction(block) {
+            self.found.push((place, Scope::Site));
+        }
         self.locations(block, &[]);
         for inner in block.iter().filter(|directive| ["http", "server"].contains(&&*directive.name)) {
             self.server(&inner.block);
@@ -336,13 +346,14 @@ impl Reader {
         let within = |paths: ClosedPath| ClosedPath { patterns: [outer, &paths.patterns].concat(), ..paths };
         for directive in block {
             let shown = directive.arguments.join(" ");
-            let scope = directive.denied_urls().map(|paths| Scope::of(&shown, within(paths), Admits::Some));
-            self.found.extend(scope.map(|scope| (directive.place, scope)));
+            if let Some(paths) = directive.denied_urls() {
+                self.found.push((directive.place, Scope::of(&shown, within(paths), Admits::Some)));
+            }
         }
 
         let siblings: Vec<(Location, &Directive)> =
             block.iter().filter_map(|directive| Some((Location::of(directive)?, directive))).collect();
-        for (place, (location, directive)) in siblings.iter().enumerate() {
+        for (position, (location, directive)) in siblings.iter().enumerate() {
             let paths = within(location.paths());
             self.locations(&directive.block, &paths.patterns);
 
@@ -351,15 +362,15 @@ impl Reader {
                 && location.path == "/"
                 && directive.block.iter().any(Directive::is_denial);
             if !is_spare && let Some((rule, admits)) = location_restriction(&directive.block) {
-                self.found.push((rule, scope(&siblings, place, paths, admits)));
+                self.found.push((rule, scope(&siblings, position, paths, admits)));
             }
         }
     }
 }
 
-/// The scope of the restricted location at `place`, without the paths for which nginx selects another location.
-fn scope(siblings: &[(Location, &Directive)], place: usize, paths: ClosedPath, admits: Admits) -> Scope {
-    let (location, directive) = &siblings[place];
+/// The scope of the restricted location at `position`, without the paths for which nginx selects another location.
+fn scope(siblings: &[(Location, &Directive)], position: usize, paths: ClosedPath, admits: Admits) -> Scope {
+    let (location, directive) = &siblings[position];
     if location.kind != Kind::Regex && (!location.path.starts_with('/') || location.path.contains(['$', '{']))
     {
         return Scope::Unknown;
@@ -371,15 +382,15 @@ fn scope(siblings: &[(Location, &Directive)], place: usize, paths: ClosedPath, a
     // nginx prefers a regular expression to a plain prefix, so `~ \.php$` bypasses a restricted directory. That is
     // rarely meant, and is not repeated here. But clients of a running application may rely on it.
     let mut bypasses = Vec::new();
-    for (other_place, (other, its)) in siblings.iter().enumerate() {
-        if location_restriction(&its.block).is_some_and(|(_, admits)| admits == Admits::Nobody) {
+    for (other_position, (other, Directive { block, .. })) in siblings.iter().enumerate() {
+        if location_restriction(block).is_some_and(|(_, admits)| admits == Admits::Nobody) {
             continue;
         }
 
         let is_regex = other.kind == Kind::Regex;
-        let is_earlier_regex = is_regex && location.kind == Kind::Regex && other_place < place;
+        let is_earlier_regex = is_regex && location.kind == Kind::Regex && other_position < position;
         let is_bypass = is_regex && location.kind == Kind::Prefix;
-        if other.overrides(location) || is_earlier_regex || is_bypass && opens(&its.block) {
+        if other.overrides(location) || is_earlier_regex || (is_bypass && opens(block)) {
             exceptions.extend(other.exception());
         } else if is_bypass {
             bypasses.extend(other.exception());

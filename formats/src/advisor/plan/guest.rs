@@ -128,13 +128,11 @@ fn server(analysis: &Analysis) -> (String, Vec<(&'static str, String)>) {
         _ => String::new(),
     };
 
-    script.extend(
-        [&settings.build, &settings.release]
-            .into_iter()
-            .flatten()
-            .filter(|command| !command.is_empty())
-            .map(|command| as_application(command)),
-    );
+    for command in [&settings.build, &settings.release].into_iter().flatten() {
+        if !command.is_empty() {
+            script += &as_application(command);
+        }
+    }
 
     let service = |command: &str| {
         let command = serde_json::Value::from(command.replace('%', "%%").replace('$', "$$"));
@@ -209,18 +207,8 @@ pub(super) fn cloud_init(analysis: &Analysis) -> String {
 
     let mut install = format!("{INSTALL_HEAD}{missing}{UNPACK}{start}{load}{INSTALL}{script}");
     if let Some(jobs) = settings.cron.as_ref().filter(|jobs| !jobs.is_empty()) {
-        let line = |job: &crate::CronJob| {
-            let (zone, fields) = scp_model::app::cron::split_zone(&job.schedule);
-            let note = zone.map(|zone| format!("# This job expects: timedatectl set-timezone {zone}\n"));
-            format!(
-                "{}{fields} root /usr/local/sbin/{}",
-                note.unwrap_or_default(),
-                as_application(&job.command).replace('%', "\\%")
-            )
-        };
-
         let head = "# run-application runs each job as www-data. Remove it from a job that needs root.\n";
-        files.push(("/etc/app.cron", head.to_owned() + &jobs.iter().map(line).collect::<String>()));
+        files.push(("/etc/app.cron", head.to_owned() + &jobs.iter().map(crontab_line).collect::<String>()));
         install += "# Only the first VM runs the jobs.\nif [[ $1 == *-1 ]]; then install -m 644 /etc/app.cron /etc/cron.d/app; fi\n";
     }
 
@@ -239,15 +227,22 @@ pub(super) fn cloud_init(analysis: &Analysis) -> String {
     cloud_config(analysis, files)
 }
 
+fn crontab_line(job: &crate::CronJob) -> String {
+    let (zone, fields) = scp_model::app::cron::split_zone(&job.schedule);
+    let note =
+        zone.map(|zone| format!("# This job expects: timedatectl set-timezone {zone}\n")).unwrap_or_default();
+    let command = as_application(&job.command).replace('%', "\\%");
+    format!("{note}{fields} root /usr/local/sbin/{command}")
+}
+
 fn cloud_config(analysis: &Analysis, files: Vec<(&str, String)>) -> String {
     let mut yaml = "#cloud-config\n# Written by the advisor, for Debian 12. Check that it provides for these findings:\n".to_owned();
     for blocker in analysis.with_severity(Severity::Blocker) {
         let line = format!("# - {}: {}", blocker.place(), blocker.message);
-        yaml.extend(
-            line.chars()
-                .map(|c| if c.is_ascii_graphic() || c.is_alphanumeric() { c } else { ' ' })
-                .chain(['\n']),
-        );
+        let printable =
+            line.chars().map(|c| if c.is_ascii_graphic() || c.is_alphanumeric() { c } else { ' ' });
+        yaml.extend(printable);
+        yaml.push('\n');
     }
 
     // Write the values as JSON, which is valid YAML and takes care of quoting.
@@ -264,12 +259,11 @@ fn cloud_config(analysis: &Analysis, files: Vec<(&str, String)>) -> String {
         };
 
         yaml += &format!("  - path: {path}\n    permissions: \"{mode}\"\n    content: |\n");
-        yaml.extend(
-            content
-                .split(['\n', '\r', '\u{85}', '\u{2028}', '\u{2029}'])
-                .filter(|line| !line.is_empty())
-                .map(|line| format!("      {line}\n")),
-        );
+        for line in content.split(['\n', '\r', '\u{85}', '\u{2028}', '\u{2029}']) {
+            if !line.is_empty() {
+                yaml += &format!("      {line}\n");
+            }
+        }
     }
 
     yaml

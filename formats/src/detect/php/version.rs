@@ -93,17 +93,7 @@ impl Evidence {
         self.has_newer_driver |= NEWER_DRIVER.is_match(text);
 
         // Look for a suspect pattern first, because separating code from comments is more expensive.
-        let repeats_name = || {
-            let classes: Vec<String> =
-                CLASS.captures_iter(text).map(|captures| captures[1].to_ascii_lowercase()).collect();
-            let names = |function: &str| {
-                let name = function.trim_end_matches('(').trim_end().rsplit([' ', '\t', '&']).next();
-                name.is_some_and(|name| classes.iter().any(|class| class.eq_ignore_ascii_case(name)))
-            };
-            !classes.is_empty() && FUNCTION.find_iter(text).any(|function| names(function.as_str()))
-        };
-
-        if REMOVED.is_match(text) || SYNTAX.is_match(text) || (!NAMESPACE.is_match(text) && repeats_name()) {
+        if REMOVED.is_match(text) || SYNTAX.is_match(text) || may_have_old_constructor(text) {
             let source = Source::new(file, Syntax::Php, text.to_owned());
             self.add_constructors(&source);
             self.add_calls(&source);
@@ -112,16 +102,13 @@ impl Evidence {
     }
 
     fn push(&mut self, source: &Source<'_>, offset: usize, removed_in: u8, description: Text) {
-        let file = source.file.to_owned();
-        let line = source.line(offset);
-        let function = String::new();
         self.constructs.push(Construct {
-            file,
-            line,
+            file: source.file.to_owned(),
+            line: source.line(offset),
             removed_in,
             description,
             is_constructor: false,
-            function,
+            function: String::new(),
         });
     }
 
@@ -134,9 +121,10 @@ impl Evidence {
             let body = source.rest_of_block(class.get_match().end());
             let methods: Vec<_> = FUNCTION.captures_iter(&source.code[body.clone()]).collect();
             let named = |wanted: &str| methods.iter().find(|method| method[2].eq_ignore_ascii_case(wanted));
-            if let Some(old) =
-                named(&class[1]).filter(|old| old.get(1).is_none() && named("__construct").is_none())
-            {
+            let Some(old) = named(&class[1]) else { continue };
+
+            let is_static = old.get(1).is_some();
+            if !is_static && named("__construct").is_none() {
                 self.constructs.push(Construct {
                     file: source.file.to_owned(),
                     line: source.line(body.start + old.get_match().start()),
@@ -245,6 +233,21 @@ impl Evidence {
     }
 }
 
+/// Whether a file without a namespace has a function that is named like one of its classes.
+fn may_have_old_constructor(text: &str) -> bool {
+    if NAMESPACE.is_match(text) {
+        return false;
+    }
+
+    let classes: Vec<String> =
+        CLASS.captures_iter(text).map(|captures| captures[1].to_ascii_lowercase()).collect();
+    let is_named_like_class = |function: &str| {
+        let name = function.trim_end_matches('(').trim_end().rsplit([' ', '\t', '&']).next();
+        name.is_some_and(|name| classes.iter().any(|class| class.eq_ignore_ascii_case(name)))
+    };
+    !classes.is_empty() && FUNCTION.find_iter(text).any(|function| is_named_like_class(function.as_str()))
+}
+
 fn is_global_definition(source: &Source<'_>, offset: usize) -> bool {
     source.code[..offset].trim_end_matches([' ', '\t', '&']).ends_with("function")
         && !CLASS.find_iter(&source.code).any(|class| source.rest_of_block(class.end()).contains(&offset))
@@ -252,13 +255,13 @@ fn is_global_definition(source: &Source<'_>, offset: usize) -> bool {
 
 fn is_guarded(source: &Source<'_>, offset: usize, function: &str) -> bool {
     let extension = function.split('_').next().unwrap_or(function);
-    let tests = |(start, string): (usize, &str)| {
+    let is_feature_test = |(start, string): (usize, &str)| {
         let test = before(&source.code, start, 30);
         string.split('_').next() == Some(extension)
             && ["function_exists", "is_callable", "extension_loaded"].iter().any(|name| test.contains(name))
     };
 
     source.is_fallback(offset)
-        || source.strings_from(0).any(tests)
+        || source.strings_from(0).any(is_feature_test)
         || VERSION_TEST.is_match(before(&source.code, offset, GUARD_BYTES))
 }

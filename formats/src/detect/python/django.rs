@@ -1,6 +1,9 @@
 //! Django's settings, as far as their text shows them. What is computed or read from the environment stays unknown.
 
-use std::{collections::BTreeMap, sync::LazyLock};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::LazyLock,
+};
 
 use regex::Regex;
 use scp_client::shell::quoted;
@@ -110,9 +113,8 @@ fn read(index: &Index<'_>, base: &str, file: &str, depth: usize, settings: &mut 
         }
     }
 
-    for (line, assignment) in
-        (1..).zip(text.lines()).filter_map(|(line, text)| Some((line, ASSIGNMENT.captures(text)?)))
-    {
+    for (line, code) in (1..).zip(text.lines()) {
+        let Some(assignment) = ASSIGNMENT.captures(code) else { continue };
         let expression = assignment[2].trim().to_owned();
         let path = evaluate(&expression, file, settings);
         settings
@@ -159,22 +161,30 @@ fn literal(assignment: &Assignment) -> Option<&str> {
 }
 
 fn command(index: &Index<'_>, base: &str, settings: &Assignments, found: &mut Detection) {
-    let named = settings.get("WSGI_APPLICATION").and_then(|setting| {
-        let (module, object) = literal(setting)?.rsplit_once('.')?;
-        Some((module_file(index, base, module)?, format!("{module}:{object}")))
-    });
-
-    let by_file = || {
-        let file = index.own_named("wsgi.py").into_iter().find(|file| path::is_within(file, base))?;
-        let module = file[base.len()..].trim_start_matches('/').trim_end_matches(".py").replace('/', ".");
-        Some((file.to_owned(), format!("{module}:application")))
-    };
-
-    if let Some((file, target)) = named.or_else(by_file) {
+    let wsgi = wsgi_from_settings(index, base, settings).or_else(|| wsgi_from_file_name(index, base));
+    if let Some(Wsgi { file, target }) = wsgi {
         let command = gunicorn(index, base, &target);
         found.note(Topic::Command, &file, texts::command_command(&command));
         found.settings.command = Some(command);
     }
+}
+
+/// The project's WSGI application.
+struct Wsgi {
+    file: String,
+    /// The application's name for gunicorn, as `module:object`.
+    target: String,
+}
+
+fn wsgi_from_settings(index: &Index<'_>, base: &str, settings: &Assignments) -> Option<Wsgi> {
+    let (module, object) = literal(settings.get("WSGI_APPLICATION")?)?.rsplit_once('.')?;
+    Some(Wsgi { file: module_file(index, base, module)?, target: format!("{module}:{object}") })
+}
+
+fn wsgi_from_file_name(index: &Index<'_>, base: &str) -> Option<Wsgi> {
+    let file = index.own_named("wsgi.py").into_iter().find(|file| path::is_within(file, base))?;
+    let module = file[base.len()..].trim_start_matches('/').trim_end_matches(".py").replace('/', ".");
+    Some(Wsgi { file: file.to_owned(), target: format!("{module}:application") })
 }
 
 /// The file in which a view of the application answers for the files below `MEDIA_URL`. It may check a login, which serving
@@ -223,9 +233,8 @@ fn warn(index: &Index<'_>, settings: &Assignments, found: &mut Detection) {
 
     let Some(databases) = settings.get("DATABASES") else { return };
 
-    let mut texts =
-        settings.values().map(|setting| &setting.file).collect::<std::collections::BTreeSet<_>>().into_iter();
-    let reads_url = texts.any(|file| index.text(file).to_lowercase().contains("database_url"));
+    let files: BTreeSet<&String> = settings.values().map(|setting| &setting.file).collect();
+    let reads_url = files.into_iter().any(|file| index.text(file).to_lowercase().contains("database_url"));
     let text = index.text(&databases.file);
     if let Some(offset) = text.find("backends.sqlite3")
         && !reads_url

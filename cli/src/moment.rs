@@ -69,12 +69,7 @@ fn past_moment(text: &str, now: &ZonedDateTime) -> Result<Time, String> {
 
 fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
     let text = text.trim();
-    let (text, zone) = match text.rsplit_once(' ') {
-        Some((rest, name)) if name.contains('/') && name.starts_with(char::is_alphabetic) => {
-            (rest, TimeZone::get(name).map_err(|_| format!("{name} is not a time zone"))?)
-        }
-        _ => (text, now.time_zone().clone()),
-    };
+    let (text, zone) = split_zone(text, now.time_zone())?;
 
     let has_year_first = |word: &str| word.find('/').is_none_or(|at| at == 4);
     if !text.split(' ').all(has_year_first) {
@@ -98,10 +93,27 @@ fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
         return Ok(at.with_time_zone(zone));
     }
 
+    resolve_local_time(&at, &zone)
+}
+
+/// Splits off a trailing time zone, as in `13:29 Europe/Lisbon`.
+fn split_zone<'a>(text: &'a str, default: &TimeZone) -> Result<(&'a str, TimeZone), String> {
+    match text.rsplit_once(' ') {
+        Some((rest, name)) if name.contains('/') && name.starts_with(char::is_alphabetic) => {
+            let zone = TimeZone::get(name).map_err(|_| format!("{name} is not a time zone"))?;
+            Ok((rest, zone))
+        }
+        _ => Ok((text, default.clone())),
+    }
+}
+
+/// Finds the instant at which the clocks in `zone` show the date and time of `at`. Fails if a change of the clocks
+/// repeats or skips that time.
+fn resolve_local_time(at: &ZonedDateTime, zone: &TimeZone) -> Result<ZonedDateTime, String> {
     let wall_clock = at.datetime();
     let name = zone.iana_name().unwrap_or("your time zone");
     let written = wall_clock.strftime("%F %T");
-    let with = |offset: Offset| {
+    let with_offset = |offset: Offset| {
         let at = wall_clock.to_zoned_datetime(TimeZone::fixed(offset));
         at.map(|time| time.strftime("%FT%T%:z").to_string()).unwrap_or_default()
     };
@@ -112,8 +124,8 @@ fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
         }
         AmbiguousOffset::Fold { before, after } => Err(format!(
             "{written} occurs twice in {name}, because the clocks go back; write {} for the first or {} for the second",
-            with(before),
-            with(after)
+            with_offset(before),
+            with_offset(after)
         )),
         AmbiguousOffset::Gap { .. } => {
             Err(format!("{written} does not exist in {name}, because the clocks go forward"))

@@ -67,9 +67,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let operation = find(which, app).await?;
             let ended = follow_through_outages(operation, app).await?;
             if let Some(path) = save {
-                let file = workflow::result(ended.report.result.clone())
-                    .ok()
-                    .and_then(|outcome: Outcome| outcome.file);
+                let outcome: Option<Outcome> = workflow::result(ended.report.result.clone()).ok();
+                let file = outcome.and_then(|outcome| outcome.file);
                 let file =
                     file.ok_or_else(|| CliError::usage("this operation has written no dump for you"))?;
                 workflow::write_file(path, async |part| workflow::download(&file, part, app).await).await?;
@@ -130,7 +129,9 @@ pub(crate) async fn follow<T>(
     while let Ok(operation) = seen.try_recv() {
         let _ = shown.update(operation);
     }
-    shown.bar.iter().for_each(ProgressBar::finish_and_clear);
+    if let Some(bar) = &shown.bar {
+        bar.finish_and_clear();
+    }
     app.waiting(None);
 
     outcome.map_err(|error| match shown.last {
@@ -163,12 +164,12 @@ fn add_outcome(mut error: CliError, operation: &Operation) -> CliError {
         error.remedy = late.remedy.as_ref().map(String::from);
     }
 
-    match operation.created.is_empty() {
-        true if operation.report.notes.iter().any(|note| note.starts_with("Created ")) => {
-            error.because("what the operation had created is deleted again")
-        }
-        true => error,
-        false => error.because(format!("these remain: {}", created(operation))),
+    if !operation.created.is_empty() {
+        error.because(format!("these remain: {}", created(operation)))
+    } else if operation.report.notes.iter().any(|note| note.starts_with("Created ")) {
+        error.because("what the operation had created is deleted again")
+    } else {
+        error
     }
 }
 
@@ -191,22 +192,16 @@ impl Shown<'_> {
     fn update(&mut self, operation: Operation) -> Result<()> {
         let app = self.app;
         let before = self.last.replace(operation.clone());
-        let Operation { id, runner, report, attempts, .. } = operation;
-        let mut lines = Vec::from_iter(match &before {
-            _ if operation.phase != OperationPhase::Running => None,
-            None if !operation.may_cancel => Some("This continues after Ctrl-C.".into()),
-            None => Some(format!("This continues after Ctrl-C. To stop it: scpctl operation cancel {id}")),
-            Some(before) if (1..attempts).contains(&before.attempts) => {
-                Some(format!("It was interrupted, and starts again on {}.", runner.name))
-            }
-            Some(_) => None,
-        });
+        let mut lines = Vec::from_iter(start_notice(&operation, before.as_ref()));
+        let report = operation.report;
 
         let before = before.map(|operation| operation.report).unwrap_or_default();
         let known = report.notes.iter().zip(&before.notes).take_while(|(new, old)| new == old).count();
         lines.extend_from_slice(&report.notes[known..]);
 
-        if let Some(bar) = self.bar.take_if(|_| operation.progress.is_none()) {
+        if operation.progress.is_none()
+            && let Some(bar) = self.bar.take()
+        {
             bar.finish_and_clear();
         }
 
@@ -235,6 +230,24 @@ impl Shown<'_> {
         }
 
         Ok(())
+    }
+}
+
+/// The line to print when a running operation is first seen, or has started again since `before`.
+fn start_notice(operation: &Operation, before: Option<&Operation>) -> Option<String> {
+    if operation.phase != OperationPhase::Running {
+        return None;
+    }
+
+    match before {
+        None if !operation.may_cancel => Some("This continues after Ctrl-C.".into()),
+        None => {
+            Some(format!("This continues after Ctrl-C. To stop it: scpctl operation cancel {}", operation.id))
+        }
+        Some(before) if (1..operation.attempts).contains(&before.attempts) => {
+            Some(format!("It was interrupted, and starts again on {}.", operation.runner.name))
+        }
+        Some(_) => None,
     }
 }
 

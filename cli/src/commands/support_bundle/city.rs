@@ -138,10 +138,10 @@ async fn recent_events(client: &Client) -> client::Result<Vec<v1::Event>> {
 
     let query = v1::EventQuery { newest: true, limit: Some(v1::LIMIT_MAX), ..v1::EventQuery::default() };
     let mut events = client.list_events(&query).await?.items;
-    for event in
-        events.iter_mut().filter(|event| !SUBJECTS_WITH_SENTENCE.contains(&event.subject.kind.as_str()))
-    {
-        event.message.clear();
+    for event in &mut events {
+        if !SUBJECTS_WITH_SENTENCE.contains(&event.subject.kind.as_str()) {
+            event.message.clear();
+        }
     }
 
     Ok(events)
@@ -242,15 +242,24 @@ fn filter(value: &Value, rules: &[Rule]) -> Option<Value> {
         Value::Array(items) => Some(items.iter().filter_map(|item| filter(item, rules)).collect()),
         Value::Object(fields) => {
             let allowed = fields.iter().filter_map(|(name, field)| {
-                let below = rules.iter().filter_map(|&(path, redaction)| {
-                    let (first, rest) = path.split_once('.').unwrap_or((path, ""));
-                    (first == name).then_some((rest, redaction))
-                });
-                Some((name.clone(), filter(field, &below.collect::<Vec<_>>())?))
+                let kept = filter(field, &rules_below(name, rules))?;
+                Some((name.clone(), kept))
             });
             Some(Value::Object(allowed.collect()))
         }
     }
+}
+
+/// The rules for an object's field, with their paths relative to that field.
+fn rules_below<'a>(field: &str, rules: &[Rule<'a>]) -> Vec<Rule<'a>> {
+    let mut below = Vec::new();
+    for &(path, redaction) in rules {
+        let (first, rest) = path.split_once('.').unwrap_or((path, ""));
+        if first == field {
+            below.push((rest, redaction));
+        }
+    }
+    below
 }
 
 #[cfg(test)]

@@ -59,12 +59,12 @@ pub fn secrets(text: &str) -> String {
 
 /// Truncates a message at its first colon or quotation mark, because the rest may quote another program.
 pub fn headline(text: &str) -> String {
-    cut(text, quotation(text, 0))
+    cut(text, quotation_start(text, 0))
 }
 
 /// Redacts like [`secrets`]. If the message mentions a tenant's software, also truncates it at the next colon or quotation mark.
 pub fn message(text: &str) -> String {
-    cut(text, tenant_word(text).and_then(|at| quotation(text, at)))
+    cut(text, tenant_word(text).and_then(|at| quotation_start(text, at)))
 }
 
 /// Redacts `scpd`'s log, in text or JSON form. Omits debug records, successful API reads, and the
@@ -96,7 +96,12 @@ pub fn log(text: &str) -> String {
 fn split_record(line: &str) -> Option<(&str, &str)> {
     let mut words = line.split_whitespace();
     words.next()?.parse::<jiff::Timestamp>().ok()?;
-    words.next().filter(|level| ["ERROR", "WARN", "INFO", "DEBUG", "TRACE"].contains(level))?;
+    let level = words.next()?;
+    if !["ERROR", "WARN", "INFO", "DEBUG", "TRACE"].contains(&level) {
+        return None;
+    }
+
+    // A colon after a brace ends a span, not the target.
     let (end, _) = line.match_indices(": ").find(|(at, _)| !line[..*at].ends_with('}'))?;
     Some(line.split_at(end + 2))
 }
@@ -114,8 +119,8 @@ fn from_json(line: &str) -> Option<String> {
         text += &format!("request{{request_id={id}}}: ");
     }
 
-    text +=
-        &format!("{}: {}", plain(&record["target"]), fields.get("message").map(plain).unwrap_or_default());
+    let message = fields.get("message").map(plain).unwrap_or_default();
+    text += &format!("{}: {message}", plain(&record["target"]));
 
     // Put the fields that quote an error last. Redaction cuts off the rest of the line there, and the fields
     // that identify the object should survive.
@@ -132,6 +137,7 @@ fn cut(text: &str, end: Option<usize>) -> String {
     kept.join(" ") + if end.is_some() { MARK } else { "" }
 }
 
+/// The offset of the first secret.
 fn secret_start(text: &str) -> Option<usize> {
     let lower = text.to_ascii_lowercase();
     let values = lower.match_indices(['=', ':']).filter_map(|(at, _)| {
@@ -141,10 +147,14 @@ fn secret_start(text: &str) -> Option<usize> {
     let start = SECRET_STARTS.iter().filter_map(|start| lower.find(start)).chain(values).min()?;
 
     // Cut before a whole URL: a cut inside `https://user:password@host` would hide the `@` from `mask`.
-    let word = lower[..start].rfind(' ').map_or(0, |space| space + 1);
-    Some(lower[word..start].find("://").map_or(start, |scheme| word + scheme + 3))
+    let word_start = lower[..start].rfind(' ').map_or(0, |space| space + 1);
+    match lower[word_start..start].find("://") {
+        Some(scheme_length) => Some(word_start + scheme_length + "://".len()),
+        None => Some(start),
+    }
 }
 
+/// The offset of the first of the [`TENANT_WORDS`], in the singular or the plural.
 fn tenant_word(text: &str) -> Option<usize> {
     let mut at = 0;
     for word in text.split_inclusive(|c: char| !c.is_ascii_alphabetic()) {
@@ -160,7 +170,7 @@ fn tenant_word(text: &str) -> Option<usize> {
 
 /// Finds the first position from `from` on at which quoted text may start: an opening quotation mark, or
 /// after a colon. Ignores the colon after a field name in a logged command, as in `node: NodeId(7)`.
-fn quotation(text: &str, from: usize) -> Option<usize> {
+fn quotation_start(text: &str, from: usize) -> Option<usize> {
     let rest = &text[from..];
     let is_id = |at: &usize| rest[*at..].split(' ').next().is_some_and(|word| word.contains("Id("));
     let colon = rest.match_indices(": ").map(|(at, _)| at + 2).find(|at| !is_id(at));
@@ -172,6 +182,7 @@ fn quotation(text: &str, from: usize) -> Option<usize> {
     }
 }
 
+/// Masks a word's private parts: the login and path of a URL, a mail address, or a key.
 fn mask(word: &str) -> String {
     if let Some((scheme, rest)) = word.split_once("://") {
         // Mask the path too, because a webhook's path is its secret.

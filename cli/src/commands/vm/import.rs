@@ -92,36 +92,36 @@ impl Observer for Out {
     }
 }
 
-pub async fn run(order: &Import, app: &App) -> Result<()> {
-    let package = Package::open(&order.file)?;
-    let machine = machine(order, &package)?;
+pub async fn run(args: &Import, app: &App) -> Result<()> {
+    let package = Package::open(&args.file)?;
+    let machine = machine(args, &package)?;
     let media =
         machine.disks.iter().map(|disk| disk.file.as_ref().map(|file| package.medium(file)).transpose());
     let media: Vec<Option<Medium>> = media.collect::<std::result::Result<_, _>>()?;
 
-    let cd = if order.hardware.cdrom.is_none() { machine.cd.as_ref() } else { None };
+    let cd = if args.hardware.cdrom.is_none() { machine.cd.as_ref() } else { None };
     let cd = cd.map(|file| package.medium(file)).transpose()?;
-    let mut request = request(order, &machine, app)?;
-    warn(order, &machine, app);
+    let mut request = request(args, &machine, app)?;
+    warn_before_upload(args, &machine, app);
 
-    if order.dry_run {
+    if args.dry_run {
         return app.out.data(&machine, describe);
     }
-    if media[0].is_none() && cd.is_none() && order.hardware.cdrom.is_none() {
+    if media[0].is_none() && cd.is_none() && args.hardware.cdrom.is_none() {
         return Err(CliError::usage("the VM's boot disk is blank, and it has no CD")
             .remedy("choose another disk with --boot-disk NUMBER, or an ISO image with --cdrom IMAGE"));
     }
 
-    let without_network = request.vm.ports.split_off(order.network.len().max(1));
-    super::addresses::assign(&mut request.vm.ports, &order.address, app).await?;
+    let without_network = request.vm.ports.split_off(args.network.len().max(1));
+    super::addresses::assign(&mut request.vm.ports, &args.address, app).await?;
     request.vm.ports.extend(without_network);
 
     for member in media.iter().flatten().chain(&cd).flat_map(|medium| &medium.data) {
         let meta = std::fs::metadata(&member.file).map_err(|error| CliError::file(&member.file, &error))?;
         image::is_whole(&member.file, &meta)?;
     }
-    request.vm.flavor = flavor(order, &machine, app).await?;
-    submit(order, &v1::VmImport { dry_run: true, ..request.clone() }, app).await?;
+    request.vm.flavor = flavor(args, &machine, app).await?;
+    submit(args, &v1::VmImport { dry_run: true, ..request.clone() }, app).await?;
 
     let digests = package.verify(media.iter().flatten().chain(&cd), &app.out)?;
     for ((disk, medium), number) in request.disks.iter_mut().zip(&media).zip(1..) {
@@ -137,20 +137,22 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     }
 
     if let Some(cd) = &cd {
-        request.vm.hardware.cdrom =
-            Some(upload(cd, &format!("{}-cd", machine.name), &digests, app).await?.id);
+        let image = upload(cd, &format!("{}-cd", machine.name), &digests, app).await?;
+        request.vm.hardware.cdrom = Some(image.id);
     }
 
-    let imported = submit(order, &request, app).await.map_err(|error| {
+    let imported = submit(args, &request, app).await.map_err(|error| {
         error.because("the uploaded images remain, and the same import uses them when it is repeated")
     })?;
     let mut vm = imported.vm.ok_or_else(|| CliError::failed("the server's answer names no VM"))?;
     app.out.talk(format!("VM {} is imported ({}).", vm.name, vm.id));
-    imported.notes.iter().for_each(|note| app.out.talk(note));
-    remark(order, &machine, &vm, app);
+    for note in &imported.notes {
+        app.out.talk(note);
+    }
+    warn_after_import(args, &machine, &vm, app);
 
     if app.global.wait {
-        let goal = if order.stopped { wait::Goal::Stopped } else { wait::Goal::Running };
+        let goal = if args.stopped { wait::Goal::Stopped } else { wait::Goal::Running };
         vm = wait::vm(app, app.client().await?, &vm.id, goal)
             .await?
             .expect("a VM that reached its phase is there");
@@ -160,18 +162,18 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
 }
 
 /// The indexes of the cards that were unplugged, and that have no `--network`.
-fn unplugged(order: &Import, machine: &Machine) -> Vec<usize> {
-    (order.network.len()..machine.cards.len()).filter(|at| machine.cards[*at].is_unplugged).collect()
+fn unplugged(args: &Import, machine: &Machine) -> Vec<usize> {
+    (args.network.len()..machine.cards.len()).filter(|at| machine.cards[*at].is_unplugged).collect()
 }
 
 /// Warns of differences from the original that the user should know before the upload.
-fn warn(order: &Import, machine: &Machine, app: &App) {
+fn warn_before_upload(args: &Import, machine: &Machine, app: &App) {
     for name in &machine.omitted_disks {
         app.out
             .talk(format!("warning: {name:?} is not imported: it is no hard disk with data in this export"));
     }
 
-    for at in unplugged(order, machine) {
+    for at in unplugged(args, machine) {
         app.out.talk(format!(
             "Card {} stays unplugged. To connect it: scpctl port set PORT --enabled true",
             at + 1
@@ -186,7 +188,7 @@ fn warn(order: &Import, machine: &Machine, app: &App) {
     }
 }
 
-async fn submit(order: &Import, request: &v1::VmImport, app: &App) -> Result<v1::VmImported> {
+async fn submit(args: &Import, request: &v1::VmImport, app: &App) -> Result<v1::VmImported> {
     let client = app.client().await?;
     let name = &request.vm.name;
     let error = match follow(app, async |client| client.import_vm(request).await).await {
@@ -194,24 +196,25 @@ async fn submit(order: &Import, request: &v1::VmImport, app: &App) -> Result<v1:
         Err(error) => error,
     };
     if &*error.code == "name_taken" && client.get_vm(name, app.project().as_deref()).await.is_ok() {
-        let file = quoted(&order.file.to_string_lossy());
+        let file = quoted(&args.file.to_string_lossy());
         return Err(
             error.remedy(format!("to import a copy: scpctl vm import {file} --name {name}-2 --new-mac"))
         );
     }
 
-    match error.remedy.is_none() && error.why.iter().any(|why| why.starts_with("mac: ")) {
-        true => Err(error.remedy("repeat the import with --new-mac, or with another --network")),
-        false => Err(error),
+    let is_about_mac = error.remedy.is_none() && error.why.iter().any(|why| why.starts_with("mac: "));
+    if is_about_mac {
+        return Err(error.remedy("repeat the import with --new-mac, or with another --network"));
     }
+    Err(error)
 }
 
 /// Returns the VM described in the OVF file, with the name to import it under and with the selected boot disk first.
-fn machine(order: &Import, package: &Package) -> Result<Machine> {
+fn machine(args: &Import, package: &Package) -> Result<Machine> {
     let file = &package.descriptor;
-    let mut machine = descriptor::read(&file.text()?, order.configuration.as_deref())
+    let mut machine = descriptor::read(&file.text()?, args.configuration.as_deref())
         .map_err(|why| CliError::usage(format!("{} cannot be imported: {why}", file.name)))?;
-    let name = order.name.clone().unwrap_or_else(|| machine.name.clone());
+    let name = args.name.clone().unwrap_or_else(|| machine.name.clone());
     let unusable = |why: String| CliError::usage(format!("{name:?} cannot be the VM's name: {why}"));
 
     let checked = match Name::new(&name) {
@@ -225,8 +228,9 @@ fn machine(order: &Import, package: &Package) -> Result<Machine> {
     machine.name = name;
 
     let total = machine.disks.len();
-    let missing = || CliError::usage(format!("there is no disk {}: the VM has {total}", order.boot_disk));
-    machine.disks.get_mut(..usize::from(order.boot_disk)).ok_or_else(missing)?.rotate_right(1);
+    let missing = || CliError::usage(format!("there is no disk {}: the VM has {total}", args.boot_disk));
+    let up_to_boot_disk = machine.disks.get_mut(..usize::from(args.boot_disk)).ok_or_else(missing)?;
+    up_to_boot_disk.rotate_right(1);
     Ok(machine)
 }
 
@@ -245,10 +249,8 @@ fn describe(machine: &Machine) -> String {
     });
 
     let cards = machine.cards.iter().zip(1..).map(|(card, number)| {
-        (
-            "card",
-            format!("{number}: {}, was in {}", card.mac.as_deref().unwrap_or("no MAC address"), card.network),
-        )
+        let mac = card.mac.as_deref().unwrap_or("no MAC address");
+        ("card", format!("{number}: {mac}, was in {}", card.network))
     });
 
     let about = [
@@ -260,19 +262,14 @@ fn describe(machine: &Machine) -> String {
         ("clock", if machine.clock == v1::GuestClock::Local { "local" } else { "utc" }.into()),
     ];
 
-    fields(
-        about
-            .into_iter()
-            .chain(disks)
-            .chain(machine.cd.iter().map(|cd| ("CD", cd.name.clone())))
-            .chain(cards),
-    )
+    let cd = machine.cd.iter().map(|cd| ("CD", cd.name.clone()));
+    fields(about.into_iter().chain(disks).chain(cd).chain(cards))
 }
 
 /// Builds the import request, without the flavor and the images.
-fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport> {
+fn request(args: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport> {
     let cards = machine.cards.len().max(1);
-    if order.network.len() > cards {
+    if args.network.len() > cards {
         let has = count(cards, "network card");
         return Err(CliError::usage(format!("the VM has {has}: give --network once for each at most")));
     }
@@ -280,13 +277,13 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport>
     // Generate ascending port ids (UUID version 7). NICs are sorted by port id, so this preserves their original order.
     let port = |at: usize| v1::VmPort {
         id: Some(uuid::Uuid::now_v7().to_string()),
-        network: order.network.get(at).cloned(),
-        mac: if order.new_mac { None } else { machine.cards.get(at).and_then(|card| card.mac.clone()) },
-        security_groups: Some(order.security_group.clone()).filter(|groups| !groups.is_empty()),
+        network: args.network.get(at).cloned(),
+        mac: if args.new_mac { None } else { machine.cards.get(at).and_then(|card| card.mac.clone()) },
+        security_groups: Some(args.security_group.clone()).filter(|groups| !groups.is_empty()),
         ..Default::default()
     };
 
-    let given = order.hardware.change();
+    let given = args.hardware.change();
     let has_secure_boot = machine.secure_boot && given.firmware != Some(v1::Firmware::Bios);
     let secure_boot = given.secure_boot.or(has_secure_boot.then_some(true));
     let exported_firmware = if secure_boot == Some(true) { None } else { machine.firmware };
@@ -304,20 +301,20 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport>
     let vm = v1::VmCreate {
         name: machine.name.clone(),
         project: app.project(),
-        zone: order.zone.clone(),
-        power: if order.stopped { v1::Power::Stopped } else { v1::Power::Running },
+        zone: args.zone.clone(),
+        power: if args.stopped { v1::Power::Stopped } else { v1::Power::Running },
         ports: (0..cards).map(port).collect(),
-        allow: rules(&order.allow, None),
-        public: order.public,
-        disk_replicas: order.replicas,
-        labels: order.labels.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))).collect(),
+        allow: rules(&args.allow, None),
+        public: args.public,
+        disk_replicas: args.replicas,
+        labels: args.labels.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))).collect(),
         hardware,
         ..Default::default()
     };
 
     let disks = machine.disks.iter().map(|disk| v1::ImportedDisk { size_mib: disk.size_mib, image: None });
     let disabled_ports =
-        unplugged(order, machine).into_iter().filter_map(|at| vm.ports[at].id.clone()).collect();
+        unplugged(args, machine).into_iter().filter_map(|at| vm.ports[at].id.clone()).collect();
     Ok(v1::VmImport { vm, disks: disks.collect(), disabled_ports, clone_of: None, dry_run: false })
 }
 
@@ -328,8 +325,8 @@ fn found<T, E: Into<CliError>>(answer: std::result::Result<T, E>) -> Result<Opti
     }
 }
 
-async fn flavor(order: &Import, machine: &Machine, app: &App) -> Result<String> {
-    if let Some(flavor) = &order.flavor {
+async fn flavor(args: &Import, machine: &Machine, app: &App) -> Result<String> {
+    if let Some(flavor) = &args.flavor {
         return Ok(flavor.clone());
     }
 
@@ -355,15 +352,16 @@ fn fingerprint(medium: &Medium) -> Result<String> {
 
 async fn upload(medium: &Medium, name: &str, digests: &Digests, app: &App) -> Result<v1::Image> {
     let client = app.client().await?;
-    let place = fingerprint(medium)?;
+    let local_fingerprint = fingerprint(medium)?;
 
     // Prefer the file's digest for the image's source label, because it also matches a copy of the file at
     // another path. The web console computes the same label.
     let content =
         medium.digest(digests).map(|digest| HEXLOWER.encode(&Sha256::digest(digest.to_string())[..16]));
-    let source = content.unwrap_or_else(|| place.clone());
+    let source = content.unwrap_or_else(|| local_fingerprint.clone());
     if let Some(earlier) = found(client.get_image(name, app.project().as_deref()).await)? {
-        if earlier.labels.get(IMPORT_SOURCE_LABEL).is_some_and(|label| [&source, &place].contains(&label)) {
+        let earlier_source = earlier.labels.get(IMPORT_SOURCE_LABEL);
+        if earlier_source.is_some_and(|label| [&source, &local_fingerprint].contains(&label)) {
             app.out.talk(format!("Image {name} is there from an earlier import of this file."));
             return Ok(earlier);
         }
@@ -385,11 +383,11 @@ async fn upload(medium: &Medium, name: &str, digests: &Digests, app: &App) -> Re
 }
 
 /// Prints what was not imported from the original VM, and the next step.
-fn remark(order: &Import, machine: &Machine, vm: &v1::Vm, app: &App) {
+fn warn_after_import(args: &Import, machine: &Machine, vm: &v1::Vm, app: &App) {
     if machine.tpm && vm.hardware.tpm {
         app.out.talk("warning: its TPM is new and empty; an encrypted disk will ask for its recovery key");
     }
-    if !order.new_mac && machine.cards.iter().any(|card| card.mac.is_none()) {
+    if !args.new_mac && machine.cards.iter().any(|card| card.mac.is_none()) {
         app.out.talk("warning: the export lacks a card's MAC address, so the card has a new one");
     }
 
@@ -399,7 +397,7 @@ fn remark(order: &Import, machine: &Machine, vm: &v1::Vm, app: &App) {
         );
     }
 
-    if order.stopped {
+    if args.stopped {
         app.out.talk(format!("Shut the original down, then: scpctl vm start {}", vm.name));
     }
 }

@@ -87,7 +87,10 @@ impl Body {
     }
 
     fn maybe(self, key: &str, expression: Option<impl std::fmt::Display>) -> Self {
-        expression.into_iter().fold(self, |body, expression| body.set(key, expression))
+        match expression {
+            Some(expression) => self.set(key, expression),
+            None => self,
+        }
     }
 
     fn blocks(mut self, key: &str, blocks: impl IntoIterator<Item = Self>) -> Self {
@@ -100,6 +103,31 @@ impl Body {
     }
 }
 
+/// The traffic that a security group's rule allows, in Neutron's terms. For ICMP, the ports hold the type and the code.
+struct Traffic<'a> {
+    protocol: Option<&'a str>,
+    port_min: Option<u16>,
+    port_max: Option<u16>,
+}
+
+impl<'a> Traffic<'a> {
+    /// Parses a text such as `tcp:80-90`, `icmp:8/0`, `ip:47` or `any`.
+    fn parse(allow: &'a str, is_ipv6: bool) -> Self {
+        let (protocol, range) = allow.split_once(':').unwrap_or((allow, ""));
+        let (first, last) = range.split_once(['-', '/']).unzip();
+        let port_min = first.unwrap_or(range).parse::<u16>().ok();
+        let port_max = last.and_then(|text| text.parse::<u16>().ok());
+
+        match protocol {
+            "any" => Self { protocol: None, port_min: None, port_max: None },
+            "ip" => Self { protocol: Some(range), port_min: None, port_max: None },
+            "icmp" if is_ipv6 => Self { protocol: Some("ipv6-icmp"), port_min, port_max },
+            "icmp" => Self { protocol: Some(protocol), port_min, port_max },
+            _ => Self { protocol: Some(protocol), port_min, port_max: port_max.or(port_min) },
+        }
+    }
+}
+
 struct Writer<'a> {
     description: &'a Description,
     text: String,
@@ -109,13 +137,17 @@ pub fn configuration(description: &Description) -> String {
     let mut writer = Writer { description, text: HEAD.into() };
     writer.omissions();
     writer.networks();
-    description.routers.iter().for_each(|router| writer.router(router));
-    description.security_groups.iter().for_each(|group| writer.security_group(group));
-    description
-        .ports
-        .iter()
-        .filter(|port| description.has_network(&port.spec.network))
-        .for_each(|port| writer.port(port));
+    for router in &description.routers {
+        writer.router(router);
+    }
+    for group in &description.security_groups {
+        writer.security_group(group);
+    }
+    for port in &description.ports {
+        if description.has_network(&port.spec.network) {
+            writer.port(port);
+        }
+    }
 
     writer.disks();
     writer.servers();
@@ -237,17 +269,8 @@ impl Writer<'_> {
         self.resource(GROUP, &security_group.name, Body::named(name).set("delete_default_rules", true));
 
         for (rule, number) in security_group.spec.all_rules.iter().zip(1..) {
-            let (protocol, range) = rule.allow.split_once(':').unwrap_or((&rule.allow, ""));
-            let (first, last) = range.split_once(['-', '/']).unzip();
-            let first = first.unwrap_or(range).parse::<u16>().ok();
-            let last = last.and_then(|text| text.parse::<u16>().ok());
-            let (protocol, first, last) = match protocol {
-                "any" => (None, None, None),
-                "ip" => (Some(range), None, None),
-                "icmp" if rule.ipv6 == Some(true) => (Some("ipv6-icmp"), first, last),
-                "icmp" => (Some(protocol), first, last),
-                _ => (Some(protocol), first, last.or(first)),
-            };
+            let Traffic { protocol, port_min, port_max } =
+                Traffic::parse(&rule.allow, rule.ipv6 == Some(true));
 
             let prefix = rule.peer.as_deref().filter(|peer| peer.contains(['/', ':']));
             let group = if prefix.is_none() { rule.peer.as_deref() } else { None };
@@ -256,8 +279,8 @@ impl Writer<'_> {
                 .text("direction", if rule.egress { "egress" } else { "ingress" })
                 .text("ethertype", if rule.ipv6 == Some(true) { "IPv6" } else { "IPv4" })
                 .maybe("protocol", protocol.map(string))
-                .maybe("port_range_min", first)
-                .maybe("port_range_max", last)
+                .maybe("port_range_min", port_min)
+                .maybe("port_range_max", port_max)
                 .maybe("remote_ip_prefix", prefix.map(string))
                 .maybe("remote_group_id", group.map(|name| id(GROUP, name)))
                 .maybe("description", (!rule.description.is_empty()).then(|| string(&rule.description)));
@@ -270,12 +293,8 @@ impl Writer<'_> {
         let port = &resource.spec;
         let subnets = &self.description.subnets;
         let fixed = port.addresses.iter().filter_map(|address| {
-            let contains_address = |range: &str| {
-                let Ok(range) = range.parse::<scp_model::network::IpRange>() else { return false };
-                address.parse().is_ok_and(|address| range.contains(address))
-            };
             let subnet = subnets.iter().find(|subnet| {
-                subnet.spec.network.id == port.network.id && contains_address(&subnet.spec.range)
+                subnet.spec.network.id == port.network.id && range_contains(&subnet.spec.range, address)
             })?;
             Some(Body::default().set("subnet_id", id(SUBNET, &subnet.name)).text("ip_address", address))
         });
@@ -396,11 +415,8 @@ impl Writer<'_> {
     fn floating_ips(&mut self) {
         let description = self.description;
         for floating_ip in &description.floating_ips {
-            let port = floating_ip
-                .spec
-                .port
-                .as_ref()
-                .and_then(|port| description.ports.iter().find(|other| other.id == port.id));
+            let attached = floating_ip.spec.port.as_ref();
+            let port = attached.and_then(|port| description.ports.iter().find(|other| other.id == port.id));
 
             // Associate the floating IP with its port only if the port's network has a router with an
             // external gateway, as OpenStack's Neutron requires.
@@ -408,7 +424,7 @@ impl Writer<'_> {
             let port =
                 port.filter(|port| routers.any(|router| router.spec.networks.contains(&port.spec.network)));
             if port.is_none()
-                && let Some(unrouted) = floating_ip.spec.port.as_ref()
+                && let Some(unrouted) = attached
             {
                 let _ = write!(
                     self.text,
@@ -424,6 +440,11 @@ impl Writer<'_> {
             self.resource("openstack_networking_floatingip_v2", &floating_ip.name, body);
         }
     }
+}
+
+fn range_contains(range: &str, address: &str) -> bool {
+    let Ok(range) = range.parse::<scp_model::network::IpRange>() else { return false };
+    address.parse().is_ok_and(|address| range.contains(address))
 }
 
 /// Builds routes from texts such as `10.9.0.0/16=10.1.0.5`.

@@ -103,12 +103,17 @@ pub async fn run(command: &RuntimeCommand, app: &App) -> Result<()> {
                     return Err(CliError::usage("--mirror and --package cannot be used with --file"));
                 }
                 (Some(file), _) if is_compressed(file)? => file,
-                (Some(file), _) => pack_image(file, temporary.path()).map(|()| temporary.path())?,
+                (Some(file), _) => {
+                    pack_image(file, temporary.path())?;
+                    temporary.path()
+                }
                 (None, Some(image)) => {
-                    pull_image(image, temporary.path(), app).await.map(|()| temporary.path())?
+                    pull_image(image, temporary.path(), app).await?;
+                    temporary.path()
                 }
                 (None, None) => {
-                    build_root(name, build, temporary.path(), app).await.map(|()| temporary.path())?
+                    build_root(name, build, temporary.path(), app).await?;
+                    temporary.path()
                 }
             };
             check_engine(name, archive)?;
@@ -117,9 +122,8 @@ pub async fn run(command: &RuntimeCommand, app: &App) -> Result<()> {
             let package = push::upload(archive, &about, app).await?.id;
             let is_old = Recipe::named(name.as_str())
                 .is_some_and(|recipe| recipe.is_end_of_life(scp_model::Timestamp(crate::app::now_ms())));
-            change
-                .runtimes
-                .insert(name.to_string(), AppRuntimeAdd { package, end_of_life: *end_of_life || is_old });
+            let runtime = AppRuntimeAdd { package, end_of_life: *end_of_life || is_old };
+            change.runtimes.insert(name.to_string(), runtime);
         }
         RuntimeCommand::Build { name, file, build } => {
             build_archive(name, build, file, app).await?;
@@ -140,38 +144,44 @@ fn show(all: &[AppRuntime]) -> String {
     // because the rows would be duplicates.
     let has_versions =
         |runtime: &AppRuntime| all.iter().any(|other| other.default && other.name.starts_with(&runtime.name));
-    let row = |runtime: &AppRuntime| {
-        let source = match (runtime.added, runtime.built_at) {
-            (true, _) => "added".into(),
-            (false, Some(at)) => format!("built {at}"),
-            (false, None) if runtime.building => "being built".into(),
-            (false, None) if runtime.nodes.is_empty() && runtime.supported_until.is_some() => {
-                "built at first use".into()
-            }
-            (false, None) => "the servers' packages".into(),
-        };
-
-        let mut nodes = runtime.nodes.clone();
-        nodes.sort();
-
-        let warning = match (&runtime.failure, runtime.outdated) {
-            _ if runtime.end_of_life => "end of life: no security updates".into(),
-            (Some(why), _) => format!("its last build failed: {why}"),
-            (None, 1..) => format!("services that run an earlier revision: {}", runtime.outdated),
-            (None, 0) => String::new(),
-        };
-
-        let until =
-            runtime.supported_until.map(|at| at.to_string().chars().take("YYYY-MM-DD".len()).collect());
-        let version =
-            runtime.version.clone().unwrap_or_default() + if runtime.default { " (default)" } else { "" };
-        [runtime.name.clone(), version, source, nodes.join(", "), until.unwrap_or_default(), warning]
-    };
-
     let shown = all
         .iter()
         .filter(|runtime| runtime.added || runtime.supported_until.is_some() || !has_versions(runtime));
     table(["NAME", "VERSION", "SOURCE", "NODES", "UPDATES UNTIL", "WARNING"], shown.map(row))
+}
+
+fn row(runtime: &AppRuntime) -> [String; 6] {
+    let source = match (runtime.added, runtime.built_at) {
+        (true, _) => "added".into(),
+        (false, Some(at)) => format!("built {at}"),
+        (false, None) if runtime.building => "being built".into(),
+        (false, None) if runtime.nodes.is_empty() && runtime.supported_until.is_some() => {
+            "built at first use".into()
+        }
+        (false, None) => "the servers' packages".into(),
+    };
+
+    let mut nodes = runtime.nodes.clone();
+    nodes.sort();
+
+    let warning = match (&runtime.failure, runtime.outdated) {
+        _ if runtime.end_of_life => "end of life: no security updates".into(),
+        (Some(why), _) => format!("its last build failed: {why}"),
+        (None, 1..) => format!("services that run an earlier revision: {}", runtime.outdated),
+        (None, 0) => String::new(),
+    };
+
+    let until = runtime.supported_until.map(|at| at.to_string().chars().take("YYYY-MM-DD".len()).collect());
+    let version =
+        runtime.version.clone().unwrap_or_default() + if runtime.default { " (default)" } else { "" };
+    [runtime.name.clone(), version, source, nodes.join(", "), until.unwrap_or_default(), warning]
+}
+
+/// The names of the runtimes that meet a condition, separated by commas. Returns `None` if no runtime does.
+fn names_where(all: &[AppRuntime], condition: fn(&AppRuntime) -> bool) -> Option<String> {
+    let names: Vec<&str> =
+        all.iter().filter(|runtime| condition(runtime)).map(|runtime| runtime.name.as_str()).collect();
+    if names.is_empty() { None } else { Some(names.join(", ")) }
 }
 
 async fn update(app: &App) -> Result<()> {
@@ -181,19 +191,8 @@ async fn update(app: &App) -> Result<()> {
 
     let failure = wait::until(app, "the update", "scpctl app runtime list; scpctl status", async || {
         let all = client.app_settings().await?.runtimes;
-        let named = |is: fn(&AppRuntime) -> bool| {
-            Some(
-                all.iter()
-                    .filter(|runtime| is(runtime))
-                    .map(|runtime| runtime.name.as_str())
-                    .collect::<Vec<_>>()
-                    .join(", "),
-            )
-            .filter(|names| !names.is_empty())
-        };
-
-        let building = named(|runtime| runtime.building).map(|names| format!("building {names}"));
-        let restarting = named(|runtime| runtime.outdated > runtime.failed_updates)
+        let building = names_where(&all, |runtime| runtime.building).map(|names| format!("building {names}"));
+        let restarting = names_where(&all, |runtime| runtime.outdated > runtime.failed_updates)
             .map(|names| format!("restarting services on {names}"));
 
         let failure = all.iter().find_map(|runtime| match (&runtime.failure, runtime.failed_updates) {
@@ -201,7 +200,11 @@ async fn update(app: &App) -> Result<()> {
             (None, 1..) => Some(format!("not all services run with the new {}", runtime.name)),
             (None, 0) => None,
         });
-        Ok(building.or(restarting).map_or(Ok(failure), Err))
+
+        match building.or(restarting) {
+            Some(activity) => Ok(Err(activity)),
+            None => Ok(Ok(failure)),
+        }
     });
 
     match failure.await? {

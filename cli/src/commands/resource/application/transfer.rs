@@ -133,7 +133,8 @@ pub async fn save<S: Stream<Item = std::result::Result<Bytes, ClientError>>>(
     request: impl Future<Output = std::result::Result<S, ClientError>>,
     file: NamedTempFile,
 ) -> Result<NamedTempFile> {
-    save_to(request, file.as_file(), file.path()).await.map(|()| file)
+    save_to(request, file.as_file(), file.path()).await?;
+    Ok(file)
 }
 
 pub async fn save_to<S: Stream<Item = std::result::Result<Bytes, ClientError>>>(
@@ -190,7 +191,8 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
         Some(name) => name.to_string(),
         None => source.name.clone(),
     };
-    if find_if_any::<v1::App>(app, &name, Some(&args.to)).await?.is_some_and(|app| app.id == source.id) {
+    let namesake = find_if_any::<v1::App>(app, &name, Some(&args.to)).await?;
+    if namesake.is_some_and(|namesake| namesake.id == source.id) {
         return Err(CliError::usage(format!("{name} is in the project {} already", args.to)).remedy(
             format!(
                 "name the project that it comes from: scpctl --project PROJECT app promote {name} --to {}",
@@ -256,21 +258,22 @@ impl Target {
             || !self.database.db_setting.is_empty();
 
         let is_needed = |engine: Engine| needed.iter().any(|database| database.engine == engine.word());
-        if has_flags && needed.is_empty() || stated.engine.is_some_and(|engine| !is_needed(engine)) {
+        if (has_flags && needed.is_empty()) || stated.engine.is_some_and(|engine| !is_needed(engine)) {
             let engines: Vec<&str> = needed.iter().map(|database| database.engine.as_str()).collect();
             let needs = if engines.is_empty() { "no database".into() } else { engines.join(" and ") };
             return Err(CliError::usage(format!("the release uses {needs}"))
                 .remedy("leave --db out; scpctl app bind adds another database afterwards"));
         }
 
-        let flagged =
+        // The options refer to the database of the stated engine, or else to the first one.
+        let flagged_engine =
             stated.engine.map(Engine::word).or(needed.first().map(|database| database.engine.as_str()));
         let mut wanted = Vec::new();
         for (at, needed) in needed.iter().enumerate() {
             let engine = Engine::ALL.into_iter().find(|engine| engine.word() == needed.engine);
             let engine =
                 engine.ok_or_else(|| CliError::failed(format!("there is no engine {}", needed.engine)))?;
-            let is_flagged = has_flags && flagged == Some(engine.word());
+            let is_flagged = has_flags && flagged_engine == Some(engine.word());
             let is_bound = owner.bound.iter().any(|bound| bound.engine == needed.engine);
             if is_bound && !is_flagged {
                 continue;
@@ -297,7 +300,8 @@ impl Target {
             let until_logins_found = needed.any_login
                 && !blueprint.stated_any_logins.contains(&needed.engine)
                 && app.client().await?.app_settings().await?.checks_logins;
-            wanted.push(PushDatabase { dump: dump.take_if(|_| is_flagged), until_logins_found, ..database });
+            let own_dump = if is_flagged { dump.take() } else { None };
+            wanted.push(PushDatabase { dump: own_dump, until_logins_found, ..database });
         }
 
         Ok(wanted)

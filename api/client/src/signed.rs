@@ -134,11 +134,15 @@ pub fn verify_with_age(text: &str, authority: &str) -> Result<(Said, Option<Time
 
     let said = Said::read(said).ok_or(SignedError::Form)?;
     let at_ms = said.answered_at().0.0;
-    let Err(error) = is_of_city(&chain, authority, at_ms) else { return Ok((said, None)) };
+    let Err(error) = check_chain(&chain, authority, at_ms) else { return Ok((said, None)) };
 
-    let mut former = former_authorities(authority).filter(|(until, _)| at_ms <= until.0.0);
-    let signer = former.find(|(_, former)| is_of_city(&chain, former, at_ms).is_ok());
-    signer.map(|(until, _)| (said, Some(until))).ok_or(error)
+    // A former CA vouches only for the documents from before its replacement.
+    for (replaced_at, former) in former_authorities(authority) {
+        if at_ms <= replaced_at.0.0 && check_chain(&chain, &former, at_ms).is_ok() {
+            return Ok((said, Some(replaced_at)));
+        }
+    }
+    Err(error)
 }
 
 /// Returns the city's current CA certificate in PEM, followed by its former CAs. TLS libraries skip the
@@ -170,11 +174,11 @@ fn key_of(certificate: &CertificateDer<'_>) -> Option<VerifyingKey> {
 }
 
 /// Checks that the CA signed the certificate, and that it was valid at `at_ms`.
-fn is_of_city(chain: &[CertificateDer<'_>], authority: &str, at_ms: u64) -> Result<(), SignedError> {
-    let bad = |error: &dyn std::fmt::Display| SignedError::Authority { why: error.to_string() };
+fn check_chain(chain: &[CertificateDer<'_>], authority: &str, at_ms: u64) -> Result<(), SignedError> {
+    let unusable = |error: &dyn std::fmt::Display| SignedError::Authority { why: error.to_string() };
     let mut roots = RootCertStore::empty();
-    let authority = CertificateDer::from_pem_slice(authority.as_bytes()).map_err(|error| bad(&error))?;
-    roots.add(authority).map_err(|error| bad(&error))?;
+    let authority = CertificateDer::from_pem_slice(authority.as_bytes()).map_err(|error| unusable(&error))?;
+    roots.add(authority).map_err(|error| unusable(&error))?;
 
     let signer = |error: rustls::Error| SignedError::Signer { why: error.to_string() };
     let (certificate, cross) = chain.split_first().ok_or(SignedError::Form)?;

@@ -20,15 +20,7 @@ pub fn read(text: &str) -> Result<Destination, Text> {
     let text = plain(text);
     let Some((scheme, rest)) = text.split_once(':').filter(|(scheme, _)| !scheme.contains(['@', '/', '.']))
     else {
-        return Err(match (text.contains('@'), text.contains('.')) {
-            (true, _) => texts::has_no_beginning()
-                .semicolon(&scp_model::texts::did_you_mean(&format!("mailto:{text}"))),
-            (false, true) => texts::has_no_beginning().semicolon(&scp_model::texts::did_you_mean(&format!(
-                "https://{}",
-                text.trim_start_matches('/')
-            ))),
-            (false, false) => texts::begins_with_mailto_or_https(),
-        });
+        return Err(missing_scheme_error(&text));
     };
 
     match scheme.to_ascii_lowercase().as_str() {
@@ -41,13 +33,22 @@ pub fn read(text: &str) -> Result<Destination, Text> {
     }
 }
 
+/// Explains that the scheme is missing, and suggests one if the text looks like a mail address or a host name.
+fn missing_scheme_error(text: &str) -> Text {
+    let suggestion = if text.contains('@') {
+        format!("mailto:{text}")
+    } else if text.contains('.') {
+        format!("https://{}", text.trim_start_matches('/'))
+    } else {
+        return texts::begins_with_mailto_or_https();
+    };
+    texts::has_no_beginning().semicolon(&scp_model::texts::did_you_mean(&suggestion))
+}
+
 fn mail(text: &str) -> Result<String, Text> {
     if text.starts_with('/') {
-        return Err(format!(
-            "a mail address has no slashes; did you mean mailto:{}?",
-            text.trim_start_matches('/')
-        )
-        .into());
+        let address = text.trim_start_matches('/');
+        return Err(format!("a mail address has no slashes; did you mean mailto:{address}?").into());
     }
 
     if text.contains([',', ';', '?']) {
@@ -81,18 +82,18 @@ fn hook(text: &str, rest: &str) -> Result<Url, Text> {
 
     let text = LoginUrl::read(text).escaped().map_err(|error| Text::of(&error))?;
     let url = Url::parse(&text).map_err(|error| Text::from(format!("it is no link: {error}")))?;
-    let server = server_of(&url);
-    let address = server.trim_matches(['[', ']']).parse::<IpAddr>();
-    let is_here = server == "localhost" || address.is_ok_and(|address| address.is_loopback());
+    let host = host_of(&url);
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    let is_loopback = host == "localhost" || address.is_ok_and(|address| address.is_loopback());
     // Allow plain HTTP only for a webhook on the server itself, because loopback traffic cannot be eavesdropped.
-    if url.scheme() == "http" && !is_here {
+    if url.scheme() == "http" && !is_loopback {
         return Err(texts::everybody_on_way_could_read().semicolon(&scp_model::texts::did_you_mean(&meant)));
     }
     Ok(url)
 }
 
 /// The URL's host, without user and port.
-fn server_of(url: &Url) -> String {
+fn host_of(url: &Url) -> String {
     url.host_str().unwrap_or_default().to_owned()
 }
 
@@ -100,7 +101,7 @@ fn server_of(url: &Url) -> String {
 pub fn name_of(address: &str) -> String {
     let part = match read(address) {
         Ok(Destination::Mail(mail)) => mail,
-        Ok(Destination::Hook(url)) => server_of(&url),
+        Ok(Destination::Hook(url)) => host_of(&url),
         Err(_) => LoginUrl::read(address).without_secrets(),
     };
 
@@ -121,7 +122,7 @@ pub fn origin(text: &str) -> Option<String> {
 pub fn relay(text: &str) -> Result<String, Text> {
     let text = LoginUrl::read(&plain(text)).escaped().map_err(|error| Text::of(&error))?;
     let url = Url::parse(&text).map_err(|error| texts::no_address_like_smtp_mail(&error))?;
-    match (url.scheme(), server_of(&url).is_empty()) {
+    match (url.scheme(), host_of(&url).is_empty()) {
         ("smtp" | "smtps", false) => Ok(url.to_string()),
         ("smtp" | "smtps", true) => Err(texts::names_no_server_write_as()),
         (other, _) => Err(texts::begins_with_mail_server_with(&other)),

@@ -109,38 +109,38 @@ pub fn read(text: &str) -> Result<String, KeyError> {
         text.lines().map(plain).filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
     let Some(first) = lines.first() else { return Err(KeyError::Empty) };
     if first.starts_with("---- BEGIN SSH2 PUBLIC KEY") {
-        return of_putty(&lines[1..]);
+        return parse_rfc4716(&lines[1..]);
     }
     if let Some(kind) = first.strip_prefix("-----BEGIN ") {
         return Err(KeyError::Pem(beginning(kind.trim_end_matches('-'))));
     }
 
     match &lines[..] {
-        [line] => of_line(line),
-        lines => of_lines(lines),
+        [line] => parse_line(line),
+        lines => parse_lines(lines),
     }
 }
 
 /// Parses multi-line input, which is either several keys (an error) or one line-wrapped key.
-fn of_lines(lines: &[String]) -> Result<String, KeyError> {
-    let begins =
+fn parse_lines(lines: &[String]) -> Result<String, KeyError> {
+    let starts_key =
         |line: &&String| line.split(' ').any(|word| TYPES.contains(&word) || word.starts_with(KEY_BEGIN));
-    let keys = lines.iter().filter(begins).count();
+    let keys = lines.iter().filter(starts_key).count();
 
     // A continuation line of a wrapped key can start with `AAAA` by chance. So report several keys only if
     // some line is a valid key by itself.
-    if keys > 1 && lines.iter().any(|line| of_line(line).is_ok()) {
+    if keys > 1 && lines.iter().any(|line| parse_line(line).is_ok()) {
         return Err(KeyError::Several(keys));
     }
 
     // Also try joining the lines with spaces, because wrapping at a space removes that space.
-    of_line(&lines.concat()).or_else(|_| of_line(&lines.join(" "))).or_else(|_| of_line(&lines[0]))
+    parse_line(&lines.concat()).or_else(|_| parse_line(&lines.join(" "))).or_else(|_| parse_line(&lines[0]))
 }
 
-fn of_line(line: &str) -> Result<String, KeyError> {
+fn parse_line(line: &str) -> Result<String, KeyError> {
     let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
     if !TYPES.contains(&first) {
-        return Err(not_first(line, first));
+        return Err(missing_type_error(line, first));
     }
     let rest = rest.trim_start();
     let (key, comment) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -148,7 +148,7 @@ fn of_line(line: &str) -> Result<String, KeyError> {
 }
 
 /// Explains why a line does not start with a key type.
-fn not_first(line: &str, first: &str) -> KeyError {
+fn missing_type_error(line: &str, first: &str) -> KeyError {
     if line.split(' ').any(|word| TYPES.contains(&word)) {
         let is_option = first.contains('=') || OPTIONS.iter().any(|option| first.starts_with(option));
         return if is_option { KeyError::Options } else { KeyError::ServersKey };
@@ -158,7 +158,7 @@ fn not_first(line: &str, first: &str) -> KeyError {
 }
 
 /// Parses the format of RFC 4716: headers, then the key in base64 over several lines.
-fn of_putty(lines: &[String]) -> Result<String, KeyError> {
+fn parse_rfc4716(lines: &[String]) -> Result<String, KeyError> {
     let mut comment = "";
     let mut key = String::new();
     let mut continued = false;
@@ -179,29 +179,34 @@ fn of_putty(lines: &[String]) -> Result<String, KeyError> {
     checked_line(None, &key, comment)
 }
 
-/// Builds the `authorized_keys` line, after checking that the type encoded in the key matches the declared type `said`.
-fn checked_line(said: Option<&str>, key: &str, comment: &str) -> Result<String, KeyError> {
+/// The type that a binary key starts with, after a length of four bytes.
+fn encoded_type(key: &[u8]) -> Option<&str> {
+    let (length, rest) = key.split_first_chunk::<4>()?;
+    let name = rest.get(..u32::from_be_bytes(*length) as usize)?;
+    std::str::from_utf8(name).ok()
+}
+
+/// Builds the `authorized_keys` line, after checking that the type encoded in the key matches the declared type.
+fn checked_line(declared_type: Option<&str>, key: &str, comment: &str) -> Result<String, KeyError> {
     let bytes = BASE64.decode(key.as_bytes()).map_err(|_| KeyError::Damaged)?;
-    let inner =
-        bytes.split_first_chunk().and_then(|(length, rest)| rest.get(..u32::from_be_bytes(*length) as usize));
-    let is = inner.and_then(|kind| std::str::from_utf8(kind).ok()).ok_or(KeyError::Damaged)?;
-    if let Some(said) = said
-        && said != is
+    let key_type = encoded_type(&bytes).ok_or(KeyError::Damaged)?;
+    if let Some(declared_type) = declared_type
+        && declared_type != key_type
     {
-        return Err(KeyError::OtherType { said: said.into(), is: beginning(is) });
+        return Err(KeyError::OtherType { said: declared_type.into(), is: beginning(key_type) });
     }
 
-    if !TYPES.contains(&is) {
-        return Err(KeyError::Type(beginning(is)));
+    if !TYPES.contains(&key_type) {
+        return Err(KeyError::Type(beginning(key_type)));
     }
 
-    let inside = PublicKey::from_bytes(&bytes).map_err(|_| KeyError::Damaged)?;
+    let parsed = PublicKey::from_bytes(&bytes).map_err(|_| KeyError::Damaged)?;
     // A key has one encoding, and so one fingerprint. The library also reads numbers with needless leading zeros.
-    if !inside.to_bytes().is_ok_and(|encoded| encoded == bytes) {
+    if !parsed.to_bytes().is_ok_and(|encoded| encoded == bytes) {
         return Err(KeyError::Damaged);
     }
 
-    if let KeyData::Rsa(rsa) = inside.key_data() {
+    if let KeyData::Rsa(rsa) = parsed.key_data() {
         let bits = 8 * rsa.n().as_bytes().len();
         if bits < RSA_BITS_MIN {
             return Err(KeyError::Weak(bits));
@@ -212,7 +217,7 @@ fn checked_line(said: Option<&str>, key: &str, comment: &str) -> Result<String, 
         return Err(KeyError::ControlCharacter);
     }
 
-    Ok(if comment.is_empty() { format!("{is} {key}") } else { format!("{is} {key} {comment}") })
+    Ok(if comment.is_empty() { format!("{key_type} {key}") } else { format!("{key_type} {key} {comment}") })
 }
 
 /// A key pair, in the file formats of `ssh-keygen`.

@@ -109,9 +109,11 @@ impl Import<'_> {
         }
 
         let commit = |input: &mut dyn Write, executed: &mpsc::Receiver<()>| {
-            writeln!(input, "\n\\echo {COMMITTING}").and_then(|()| input.flush())?;
+            writeln!(input, "\n\\echo {COMMITTING}")?;
+            input.flush()?;
             executed.recv().map_err(io::Error::other)?;
-            may_commit().and_then(|()| writeln!(input, "COMMIT;"))
+            may_commit()?;
+            writeln!(input, "COMMIT;")
         };
 
         let Sent { progress, status, translated } =
@@ -120,17 +122,7 @@ impl Import<'_> {
         let error = match translated {
             Ok(()) if status.success() && progress.is_committing => return Ok(()),
             _ if !progress.missing_extensions.is_empty() => {
-                let missing = &progress.missing_extensions;
-                let add =
-                    |extension: &String| format!("scpctl db extension {name} {} --wait", quoted(extension));
-                Error::failed(format!(
-                    "the dump needs extensions that {name} does not have: {}",
-                    missing.join(", ")
-                ))
-                .remedy(format!(
-                    "add them, then import again: {}",
-                    missing.iter().map(add).collect::<Vec<_>>().join(" && ")
-                ))
+                missing_extensions_error(name, &progress.missing_extensions)
             }
             Ok(()) if progress.is_committing && status.code() != Some(PSQL_SQL_ERROR) => {
                 return Err(Error::failed("the connection was lost during the final COMMIT")
@@ -209,11 +201,13 @@ impl Import<'_> {
             let (reached_end, executed) = mpsc::channel();
             let watching = scope.spawn(move || self.watch(stdout, &reached_end));
             let mut input = BufWriter::new(stdin);
-            let translated = (input.write_all(start.as_bytes()).map_err(DumpError::Write))
-                .and_then(|()| self.translate(Some(report), &mut input))
-                .and_then(|_| {
-                    end(&mut input, &executed).and_then(|()| input.flush()).map_err(DumpError::Write)
-                });
+            let mut write_input = || -> std::result::Result<(), DumpError> {
+                input.write_all(start.as_bytes()).map_err(DumpError::Write)?;
+                self.translate(Some(report), &mut input)?;
+                end(&mut input, &executed).map_err(DumpError::Write)?;
+                input.flush().map_err(DumpError::Write)
+            };
+            let translated = write_input();
             drop(input);
 
             let status = programs::wait(&mut child)?;
@@ -299,8 +293,8 @@ impl Import<'_> {
             }
             DumpError::OtherEngine(engine) => {
                 let made_for = engine.name();
-                let is = self.target.login.engine.name();
-                Error::failed(format!("{shown} is a dump for {made_for}, but {name} is {is}"))
+                let actual = self.target.login.engine.name();
+                Error::failed(format!("{shown} is a dump for {made_for}, but {name} is {actual}"))
                     .remedy(format!("create a {made_for} database: scpctl db create NEW --engine {}", made_for.to_lowercase()))
             }
             DumpError::Databases(names) => match names.first() {
@@ -327,6 +321,15 @@ impl Import<'_> {
             DumpError::Archive(why) => truncated(why).remedy(copy_again),
         }
     }
+}
+
+fn missing_extensions_error(database: &str, missing: &[String]) -> Error {
+    let commands: Vec<String> = missing
+        .iter()
+        .map(|extension| format!("scpctl db extension {database} {} --wait", quoted(extension)))
+        .collect();
+    Error::failed(format!("the dump needs extensions that {database} does not have: {}", missing.join(", ")))
+        .remedy(format!("add them, then import again: {}", commands.join(" && ")))
 }
 
 /// Returns two statements: one lists the needed extensions that only the platform can install, and the other

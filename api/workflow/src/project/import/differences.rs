@@ -18,12 +18,108 @@ fn changed<T: PartialEq + std::fmt::Display>(what: &str, before: T, now: T) -> O
     (before != now).then(|| format!("{what} is {now} instead of {before}"))
 }
 
-fn routes(before: &[String], now: &[String], addresses: &[String]) -> Vec<Option<String>> {
-    let describe = |route: &String| match now.contains(route) {
-        true => format!("{route} has to resolve to {}, and needs its certificate", addresses.join(" or ")),
-        false => format!("it lacks the route {route}"),
+fn route_differences(before: &[String], now: &[String], addresses: &[String]) -> Vec<Option<String>> {
+    let describe = |route: &String| {
+        if now.contains(route) {
+            format!("{route} has to resolve to {}, and needs its certificate", addresses.join(" or "))
+        } else {
+            format!("it lacks the route {route}")
+        }
     };
     before.iter().map(describe).map(Some).collect()
+}
+
+fn volume_differences(before: &Resource<v1::Volume>, now: &Resource<v1::Volume>) -> Vec<Option<String>> {
+    let is_data_disk = !before.spec.boots && before.spec.share.is_none();
+    let has_new_id = is_data_disk && before.id != now.id;
+    let has_lost_limits = has_limit(&before.spec) && !has_limit(&now.spec);
+    let is_unencrypted = now.spec.encryption == EncryptionState::Unencrypted;
+    let image = if is_unencrypted { now.spec.image.as_ref() } else { None };
+
+    vec![
+        lost_encryption(before.spec.encryption, now.spec.encryption),
+        has_new_id.then(|| "it has a new id, and so a new name in a guest".into()),
+        image.map(|image| format!("it depends on the image {}", image.name)),
+        has_lost_limits.then(|| "it has no limits".into()),
+        changed("its size in MiB", before.spec.size_mib, now.spec.size_mib),
+        changed("its address", share_address(&before.spec), share_address(&now.spec)),
+    ]
+}
+
+fn has_limit(volume: &v1::Volume) -> bool {
+    volume.iops_limit.is_some() || volume.mib_per_s_limit.is_some()
+}
+
+fn share_address(volume: &v1::Volume) -> String {
+    volume.share.as_ref().and_then(|share| share.address.clone()).unwrap_or_default()
+}
+
+fn database_differences(
+    before: &Resource<v1::Database>,
+    now: &Resource<v1::Database>,
+) -> Vec<Option<String>> {
+    let before = &before.spec;
+    let now = &now.spec;
+    let has_lost_public_address = before.public.is_some() && now.public.is_none();
+
+    vec![
+        lost_encryption(before.encryption, now.encryption),
+        changed("the number of members", before.wanted_members, now.wanted_members),
+        changed("its address", before.addresses.join(" and "), now.addresses.join(" and ")),
+        has_lost_public_address.then(|| "it has no public address".into()),
+    ]
+}
+
+fn router_differences(before: &Resource<v1::Router>, _now: &Resource<v1::Router>) -> Vec<Option<String>> {
+    let external = before.spec.settings.external_network.as_ref().filter(|network| !network.is_empty());
+    vec![external.map(|network| format!("its external network {network} belongs to the other city"))]
+}
+
+fn floating_ip_differences(
+    before: &Resource<v1::FloatingIp>,
+    now: &Resource<v1::FloatingIp>,
+) -> Vec<Option<String>> {
+    let mut differences = Vec::new();
+    for forward in &before.spec.forwards {
+        if !now.spec.forwards.iter().any(|imported| imported.port == forward.port) {
+            differences.push(Some(format!("it does not forward {}", forward.port)));
+        }
+    }
+
+    differences.push(changed("its address", &before.spec.address, &now.spec.address));
+    differences
+}
+
+fn app_differences(before: &Resource<v1::App>, now: &Resource<v1::App>) -> Vec<Option<String>> {
+    let before = &before.spec;
+    let now = &now.spec;
+    let routes = if before.default_route { own_routes(&before.routes) } else { &before.routes };
+    let mut differences = route_differences(routes, &now.routes, &now.router_addresses);
+
+    if before.published_release.is_some() || before.origin.is_some() {
+        differences.push(Some("it is not published, and has no origin in a catalog".into()));
+    }
+    if now.program.runtime == Runtime::Oci.word() && now.persistent_share.is_some() {
+        differences.push(Some(LOST_OWNERS.to_owned()));
+    }
+    differences
+}
+
+fn balancer_differences(
+    before: &Resource<v1::LoadBalancer>,
+    now: &Resource<v1::LoadBalancer>,
+) -> Vec<Option<String>> {
+    let before = &before.spec;
+    let now = &now.spec;
+    let mut differences = route_differences(own_routes(&before.routes), &now.routes, &now.router_addresses);
+
+    if let (Some(before), Some(now)) = (before.port, now.port) {
+        differences.push(changed("its port", before, now));
+    }
+    if let (Some(before), Some(now)) = (&before.address, &now.address) {
+        differences.push(changed("its address", before, now));
+    }
+    differences
 }
 
 impl Import<'_> {
@@ -44,11 +140,17 @@ impl Import<'_> {
     }
 
     pub(super) async fn differences(&self) -> Result<()> {
-        self.compare_data().await?;
-        self.compare_addresses().await?;
+        let source = self.source;
+        self.compare("volume", &source.volumes, volume_differences).await?;
+        self.compare("share", &source.shares, volume_differences).await?;
+        self.compare("database", &source.databases, database_differences).await?;
+        self.compare("router", &source.routers, router_differences).await?;
+        self.compare("floating IP", &source.floating_ips, floating_ip_differences).await?;
+        self.compare("app", &source.apps, app_differences).await?;
+        self.compare("lb", &source.load_balancers, balancer_differences).await?;
 
         for now in description::list_vms(self.client, &self.project.id).await? {
-            let Some(before) = self.source.vms.iter().find(|vm| vm.name == now.name) else { continue };
+            let Some(before) = source.vms.iter().find(|vm| vm.name == now.name) else { continue };
             let size = |vm: &v1::Vm| (vm.resources.vcpus, vm.resources.memory_mib);
             if size(before) != size(&now) {
                 self.note(format!("vm {}: it has the flavor {}, of another size", now.name, now.flavor));
@@ -64,14 +166,16 @@ impl Import<'_> {
         }
 
         let source = self.source;
-        let networks = of(&source.networks)
+        let all = of(&source.networks)
             .chain(of(&source.subnets))
             .chain(of(&source.routers))
-            .chain(of(&source.ports));
-        let others =
-            of(&source.security_groups).chain(of(&source.floating_ips)).chain(of(&source.server_groups));
-        let services = of(&source.volumes).chain(of(&source.databases)).chain(of(&source.load_balancers));
-        let all = (networks.chain(others).chain(services))
+            .chain(of(&source.ports))
+            .chain(of(&source.security_groups))
+            .chain(of(&source.floating_ips))
+            .chain(of(&source.server_groups))
+            .chain(of(&source.volumes))
+            .chain(of(&source.databases))
+            .chain(of(&source.load_balancers))
             .chain(source.vms.iter().map(|vm| (&vm.name, &vm.annotations)))
             .chain(source.images.iter().map(|image| (&image.name, &image.annotations)));
 
@@ -88,94 +192,5 @@ impl Import<'_> {
                 named.join(", ")
             ));
         }
-    }
-
-    async fn compare_data(&self) -> Result<()> {
-        let volume = |before: &Resource<v1::Volume>, now: &Resource<v1::Volume>| {
-            let is_data_disk = !before.spec.boots && before.spec.share.is_none();
-            let image = if now.spec.encryption == EncryptionState::Unencrypted {
-                now.spec.image.as_ref()
-            } else {
-                None
-            };
-
-            let has_limit =
-                |volume: &v1::Volume| volume.iops_limit.is_some() || volume.mib_per_s_limit.is_some();
-            let has_lost_limits = has_limit(&before.spec) && !has_limit(&now.spec);
-            let has_new_id = is_data_disk && before.id != now.id;
-            let address = |volume: &v1::Volume| {
-                volume.share.as_ref().and_then(|share| share.address.clone()).unwrap_or_default()
-            };
-
-            vec![
-                lost_encryption(before.spec.encryption, now.spec.encryption),
-                has_new_id.then(|| "it has a new id, and so a new name in a guest".into()),
-                image.map(|image| format!("it depends on the image {}", image.name)),
-                has_lost_limits.then(|| "it has no limits".into()),
-                changed("its size in MiB", before.spec.size_mib, now.spec.size_mib),
-                changed("its address", address(&before.spec), address(&now.spec)),
-            ]
-        };
-
-        self.compare("volume", &self.source.volumes, volume).await?;
-        self.compare("share", &self.source.shares, volume).await?;
-
-        let database = |before: &Resource<v1::Database>, now: &Resource<v1::Database>| {
-            let before = &before.spec;
-            let now = &now.spec;
-            vec![
-                lost_encryption(before.encryption, now.encryption),
-                changed("the number of members", before.wanted_members, now.wanted_members),
-                changed("its address", before.addresses.join(" and "), now.addresses.join(" and ")),
-                (before.public.is_some() && now.public.is_none()).then(|| "it has no public address".into()),
-            ]
-        };
-        self.compare("database", &self.source.databases, database).await
-    }
-
-    async fn compare_addresses(&self) -> Result<()> {
-        let source = self.source;
-        let router = |before: &Resource<v1::Router>, _: &Resource<v1::Router>| {
-            let external =
-                before.spec.settings.external_network.as_ref().filter(|network| !network.is_empty());
-            vec![external.map(|network| format!("its external network {network} belongs to the other city"))]
-        };
-        self.compare("router", &source.routers, router).await?;
-
-        let floating = |before: &Resource<v1::FloatingIp>, now: &Resource<v1::FloatingIp>| {
-            let is_lost = |forward: &&v1::PortForward| {
-                !now.spec.forwards.iter().any(|there| there.port == forward.port)
-            };
-            let lost = before.spec.forwards.iter().filter(is_lost);
-            let lost = lost.map(|forward| Some(format!("it does not forward {}", forward.port)));
-            lost.chain([changed("its address", &before.spec.address, &now.spec.address)]).collect()
-        };
-        self.compare("floating IP", &source.floating_ips, floating).await?;
-
-        let application = |before: &Resource<v1::App>, now: &Resource<v1::App>| {
-            let before = &before.spec;
-            let now = &now.spec;
-            let own = if before.default_route { own_routes(&before.routes) } else { &before.routes };
-            let is_listed = before.published_release.is_some() || before.origin.is_some();
-            let catalog = is_listed.then(|| "it is not published, and has no origin in a catalog".into());
-            let has_owners = now.program.runtime == Runtime::Oci.word() && now.persistent_share.is_some();
-            let owners = has_owners.then(|| LOST_OWNERS.to_owned());
-            [routes(own, &now.routes, &now.router_addresses), vec![catalog, owners]].concat()
-        };
-        self.compare("app", &source.apps, application).await?;
-
-        let balancer = |before: &Resource<v1::LoadBalancer>, now: &Resource<v1::LoadBalancer>| {
-            let before = &before.spec;
-            let now = &now.spec;
-            let mut all = routes(own_routes(&before.routes), &now.routes, &now.router_addresses);
-            if let (Some(before), Some(now)) = (before.port, now.port) {
-                all.push(changed("its port", before, now));
-            }
-            if let (Some(before), Some(now)) = (&before.address, &now.address) {
-                all.push(changed("its address", before, now));
-            }
-            all
-        };
-        self.compare("lb", &source.load_balancers, balancer).await
     }
 }

@@ -54,33 +54,30 @@ impl Import<'_> {
     }
 
     async fn keypair(&self, source: &v1::Keypair) -> Result<()> {
-        let there = found(self.client.get_keypair(&source.name, Some(&self.project.id)).await)?;
-        let made = match self.progress(there, |there| &there.labels) {
+        let existing = found(self.client.get_keypair(&source.name, Some(&self.project.id)).await)?;
+        let imported = match self.progress(existing, |existing| &existing.labels) {
             Progress::Missing => {
-                let name = source.name.clone();
-                let public_key = source.public_key.clone();
-                self.client
-                    .create_keypair(&v1::KeypairCreate {
-                        id: None,
-                        name,
-                        project: self.project_id(),
-                        public_key,
-                    })
-                    .await?
+                let request = v1::KeypairCreate {
+                    id: None,
+                    name: source.name.clone(),
+                    project: self.project_id(),
+                    public_key: source.public_key.clone(),
+                };
+                self.client.create_keypair(&request).await?
             }
-            Progress::Incomplete(made) => made,
+            Progress::Incomplete(imported) => imported,
             Progress::Complete => return Ok(()),
         };
 
-        let id = &source.id;
-        let name = &source.name;
-        let labels = &source.labels;
-        let annotations = source.annotations.as_ref();
-        self.finish(
-            Head { collection: "keypairs", id, name, labels, annotations, is_protected: false },
-            &made.id,
-        )
-        .await
+        let head = Head {
+            collection: "keypairs",
+            id: &source.id,
+            name: &source.name,
+            labels: &source.labels,
+            annotations: source.annotations.as_ref(),
+            is_protected: false,
+        };
+        self.finish(head, &imported.id).await
     }
 
     fn has_vm(&self, vm: &v1::Reference) -> bool {
@@ -98,8 +95,8 @@ impl Import<'_> {
         };
         self.note_vm(source, disks.len());
 
-        let there = found(self.client.get_vm(name, Some(&self.project.id)).await)?;
-        let made = match self.progress(there, |there| &there.labels) {
+        let existing = found(self.client.get_vm(name, Some(&self.project.id)).await)?;
+        let imported = match self.progress(existing, |existing| &existing.labels) {
             Progress::Missing => {
                 self.host.say(format!("Creating vm {name}."));
                 let request = self.vm_request(source, &disks).await?;
@@ -109,18 +106,19 @@ impl Import<'_> {
                 };
                 self.create_with_id(Some(&source.id), create).await?
             }
-            Progress::Incomplete(made) => made,
+            Progress::Incomplete(imported) => imported,
             Progress::Complete => return Ok(()),
         };
 
-        let id = &source.id;
-        let labels = &source.labels;
-        let annotations = source.annotations.as_ref();
-        self.finish(
-            Head { collection: "vms", id, name, labels, annotations, is_protected: source.protected },
-            &made.id,
-        )
-        .await
+        let head = Head {
+            collection: "vms",
+            id: &source.id,
+            name,
+            labels: &source.labels,
+            annotations: source.annotations.as_ref(),
+            is_protected: source.protected,
+        };
+        self.finish(head, &imported.id).await
     }
 
     fn note_vm(&self, source: &v1::Vm, disks: usize) {
@@ -219,24 +217,25 @@ impl Import<'_> {
             return Ok(());
         }
 
-        let made = match self.progress_of(source).await? {
+        let imported = match self.progress_of(source).await? {
             Progress::Missing => {
                 self.host.say(format!("Creating app {name}."));
                 let network = self.network_of(spec.network.as_ref());
                 let settings = self.app_settings(source).await?;
                 self.create(source, &v1::AppCreate { network, settings, ..Default::default() }).await?
             }
-            Progress::Incomplete(made) if made.spec.phase == v1::AppPhase::Failed => {
+            Progress::Incomplete(imported) if imported.spec.phase == v1::AppPhase::Failed => {
                 let change = v1::AppChange { restart: true, ..Default::default() };
-                client.change_resource::<v1::App>(&made.id, None, &change).await?
+                client.change_resource::<v1::App>(&imported.id, None, &change).await?
             }
-            Progress::Incomplete(made) => made,
+            Progress::Incomplete(imported) => imported,
             Progress::Complete => return Ok(()),
         };
 
-        for route in if spec.default_route { own_routes(&spec.routes) } else { &spec.routes } {
+        let routes = if spec.default_route { own_routes(&spec.routes) } else { &spec.routes };
+        for route in routes {
             let change = v1::AppChange { add_routes: vec![route.clone()], ..Default::default() };
-            let added = client.change_resource::<v1::App>(&made.id, None, &change).await;
+            let added = client.change_resource::<v1::App>(&imported.id, None, &change).await;
             self.attempt(&format!("the route {route}"), added)?;
         }
 
@@ -246,10 +245,12 @@ impl Import<'_> {
     /// Rolls an application out. It counts as complete only once it works, so that a repeated import restarts
     /// a failed one.
     pub(super) async fn roll_out(&self, source: &Resource<v1::App>) -> Result<()> {
-        let Progress::Incomplete(made) = self.progress_of(source).await? else { return Ok(()) };
-        let made = rollout::follow(made, self.host).await?;
-        made.spec.url.iter().for_each(|url| self.host.say(format!("App {} is at {url}", source.name)));
-        self.finish(source.into(), &made.id).await
+        let Progress::Incomplete(imported) = self.progress_of(source).await? else { return Ok(()) };
+        let imported = rollout::follow(imported, self.host).await?;
+        if let Some(url) = &imported.spec.url {
+            self.host.say(format!("App {} is at {url}", source.name));
+        }
+        self.finish(source.into(), &imported.id).await
     }
 
     /// Builds an application's settings, and creates a user for it in each of its databases.
@@ -343,21 +344,20 @@ impl Import<'_> {
             ..Default::default()
         };
 
-        let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
-        for forward in spec
-            .forwards
-            .iter()
-            .filter(|forward| !made.spec.forwards.iter().any(|there| there.port == forward.port))
-            .collect::<Vec<_>>()
-        {
+        let Some(imported) = self.begin(source, &request).await? else { return Ok(()) };
+        for forward in &spec.forwards {
+            if imported.spec.forwards.iter().any(|existing| existing.port == forward.port) {
+                continue;
+            }
+
             let vm = forward.vm.as_ref().map(|vm| vm.name.clone()).unwrap_or_default();
             let request = v1::PortForwardCreate { port: forward.port.clone(), vm, to: Some(forward.to) };
             let change = v1::FloatingIpChange { forward: vec![request], ..Default::default() };
-            let changed = client.change_resource::<v1::FloatingIp>(&made.id, None, &change).await;
+            let changed = client.change_resource::<v1::FloatingIp>(&imported.id, None, &change).await;
             self.attempt(&format!("port {} of floating IP {}", forward.port, source.name), changed)?;
         }
 
-        self.finish(source.into(), &made.id).await
+        self.finish(source.into(), &imported.id).await
     }
 
     async fn load_balancer(&self, source: &Resource<v1::LoadBalancer>) -> Result<()> {
@@ -402,25 +402,26 @@ impl Import<'_> {
             ..Default::default()
         };
 
-        let mut made = self.begin(source, &request).await;
-        if made.is_err() && request.network.is_none() && request.port.take().is_some() {
-            made = self.begin(source, &request).await;
+        let mut imported = self.begin(source, &request).await;
+        if imported.is_err() && request.network.is_none() && request.port.is_some() {
+            request.port = None;
+            imported = self.begin(source, &request).await;
         }
 
-        let Some(made) = made? else { return Ok(()) };
+        let Some(imported) = imported? else { return Ok(()) };
         for route in own_routes(&spec.routes) {
             let change = v1::LoadBalancerChange { add_routes: vec![route.clone()], ..Default::default() };
-            let added = self.client.change_resource::<v1::LoadBalancer>(&made.id, None, &change).await;
+            let added = self.client.change_resource::<v1::LoadBalancer>(&imported.id, None, &change).await;
             self.attempt(&format!("the route {route}"), added)?;
         }
 
-        self.finish(source.into(), &made.id).await
+        self.finish(source.into(), &imported.id).await
     }
 }
 
 /// The runtime version to assume for an export of release 0.3, which names none.
 fn original_version(program: &v1::AppProgram) -> Option<String> {
-    let software =
-        scp_model::unit::root::Software::Language(scp_model::app::Runtime::from_word(&program.runtime)?);
+    let runtime = scp_model::app::Runtime::from_word(&program.runtime)?;
+    let software = scp_model::unit::root::Software::Language(runtime);
     Some(software.original()?.name().to_string())
 }

@@ -10,6 +10,12 @@
 //! # Rules for steps
 //! - A new attempt starts at the first step, so each step skips what exists. What the state does not show needs a checkpoint.
 //! - A workflow has no undo of its own: the state deletes what it has created, until its point of no return.
+//!
+//! # Other code that the server and `scpctl` share
+//! - [`job`]: the sandboxed process that runs the database engines' clients.
+//! - [`backup_files`]: reads single files from the ext4 and NTFS disks of a backup, and saves them on the client. It uses the types
+//!   of `/v1`, which drivers such as `scp-backup` may not.
+//! - [`error`]: errors with their remedies, and the exit codes of `scpctl`.
 
 pub mod backup_files;
 pub mod dump;

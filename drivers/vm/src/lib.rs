@@ -1,6 +1,7 @@
-//! Drivers: each executes [`Op`]s on a real engine and returns [`Fact`]s.
+//! The driver of VMs, the node's store of images, and the [`Driver`] trait with its router.
 //!
-//! A driver receives a complete specification and makes no decisions. It never reads the state.
+//! A driver executes [`Op`]s on a real engine and returns [`Fact`]s. It receives a complete specification and makes no decisions.
+//! It never reads the state. `scp-volume` and `scp-database` implement the trait too, and volumes start from the images here.
 //!
 //! ```text
 //!                         ┌▶ Images      chunks, manifests, base files; fetches over ChunkSource

@@ -105,8 +105,29 @@ pub(crate) fn zip(tree: &Tree, workspace: &Workspace) -> Result<FileEntry> {
 }
 
 fn dos_time(mtime_s: u64) -> Option<zip::DateTime> {
-    let utc = time::OffsetDateTime::from_unix_timestamp(mtime_s.try_into().ok()?).ok()?;
-    let year = utc.year().try_into().ok()?;
-    let (hour, minute, second) = utc.to_hms();
-    zip::DateTime::from_date_and_time(year, utc.month().into(), utc.day(), hour, minute, second).ok()
+    let at = jiff::Timestamp::from_second(mtime_s.try_into().ok()?).ok()?;
+    let utc = jiff::tz::Offset::UTC.to_datetime(at);
+    zip::DateTime::from_date_and_time(
+        utc.year().cast_unsigned(),
+        utc.month().cast_unsigned(),
+        utc.day().cast_unsigned(),
+        utc.hour().cast_unsigned(),
+        utc.minute().cast_unsigned(),
+        utc.second().cast_unsigned(),
+    )
+    .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_zip_has_times_in_utc_from_1980_to_2107() {
+        assert_eq!(dos_time(1_797_806_984), zip::DateTime::from_date_and_time(2026, 12, 20, 22, 49, 44).ok());
+        assert!(dos_time(315_532_800).is_some() && dos_time(4_354_819_199).is_some());
+        for outside in [0, 315_532_799, 4_354_819_200, u64::MAX] {
+            assert!(dos_time(outside).is_none(), "{outside}");
+        }
+    }
 }

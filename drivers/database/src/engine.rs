@@ -212,16 +212,22 @@ pub(crate) fn moment(text: &str) -> io::Result<Timestamp> {
         digits.parse::<u32>().ok()
     };
 
-    let small = |at: usize| u8::try_from(number(at..at + 2)?).ok();
+    let small = |at: usize| i8::try_from(number(at..at + 2)?).ok();
     let parsed = || {
-        let month = time::Month::try_from(small(4)?).ok()?;
-        let date =
-            time::Date::from_calendar_date(i32::try_from(number(0..4)?).ok()?, month, small(6)?).ok()?;
-        let at = date.with_hms(small(8)?, small(10)?, small(12)?).ok()?.assume_utc();
+        let year = i16::try_from(number(0..4)?).ok()?;
+        let utc =
+            jiff::civil::DateTime::new(year, small(4)?, small(6)?, small(8)?, small(10)?, small(12)?, 0);
+        let at = jiff::tz::Offset::UTC.to_timestamp(utc.ok()?).ok()?;
         let ms = number(14..17).unwrap_or_default();
-        Some(Timestamp(u64::try_from(at.unix_timestamp()).ok()? * 1000 + u64::from(ms)))
+        Some(Timestamp(u64::try_from(at.as_second()).ok()? * 1000 + u64::from(ms)))
     };
     parsed().ok_or_else(|| io::Error::other(format!("{text:?} is no time")))
+}
+
+/// Formats a time as RFC 3339 in UTC, without trailing zeros in the fraction of a second.
+pub(crate) fn rfc3339(at: Timestamp) -> Option<String> {
+    let at = jiff::Timestamp::from_millisecond(at.0.try_into().ok()?).ok()?;
+    Some(at.to_string())
 }
 
 /// The last part of a file.
@@ -436,10 +442,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn times_are_written_without_trailing_zeros() {
+        for (ms, fraction) in [(0, ""), (500, ".5"), (120, ".12"), (7, ".007")] {
+            let written = rfc3339(Timestamp(1_797_806_984_000 + ms));
+            assert_eq!(written, Some(format!("2026-12-20T22:49:44{fraction}Z")));
+        }
+        assert_eq!(rfc3339(Timestamp(u64::MAX)), None);
+    }
+
+    #[test]
     fn times_are_read_as_tools_print_them() {
         assert_eq!(moment("2026-12-20 22:49:44.944112").unwrap(), Timestamp(1_797_806_984_944));
         assert_eq!(moment("20261220 22:49:44").unwrap(), Timestamp(1_797_806_984_000));
         assert_eq!(moment("20261220  2:49:44").unwrap(), Timestamp(1_797_734_984_000));
         assert!(moment("").is_err() && moment("2026-13-20 22:49:44").is_err());
+        assert!(moment("2026-02-29 22:49:44").is_err() && moment("2026-12-31 23:59:60").is_err());
     }
 }

@@ -206,9 +206,16 @@ fn mtime_s(file: &ZipFile<'_, impl Read>) -> Option<u64> {
     }
 
     let dos = file.last_modified()?;
-    let date =
-        time::Date::from_calendar_date(dos.year().into(), dos.month().try_into().ok()?, dos.day()).ok()?;
-    date.with_hms(dos.hour(), dos.minute(), dos.second()).ok()?.assume_utc().unix_timestamp().try_into().ok()
+    let utc = jiff::civil::DateTime::new(
+        dos.year().cast_signed(),
+        dos.month().cast_signed(),
+        dos.day().cast_signed(),
+        dos.hour().cast_signed(),
+        dos.minute().cast_signed(),
+        dos.second().cast_signed(),
+        0,
+    );
+    jiff::tz::Offset::UTC.to_timestamp(utc.ok()?).ok()?.as_second().try_into().ok()
 }
 
 /// Marks files that start with `#!` as executable if no file is, because archives from Windows have no modes.

@@ -30,7 +30,6 @@ use scp_model::{Digest, Level, Name, Timestamp};
 use scp_raft::disk::Executor;
 use scp_state::State;
 use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
 
 use crate::{
     consensus::machine::{Published, read_frame, restored},
@@ -206,8 +205,8 @@ fn free(data_dir: &Path) -> Result<u64> {
 /// space in bytes.
 pub fn keep_todays(dir: &Path, state: &State, free: u64) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(state.time.0) * 1_000_000)?;
-    let path = dir.join(format!("{}{ENDING}", at.date()));
+    let at = jiff::Timestamp::from_millisecond(i64::try_from(state.time.0)?)?;
+    let path = dir.join(format!("{}{ENDING}", jiff::tz::Offset::UTC.to_datetime(at).date()));
     let mut kept = kept(dir)?;
     // Treat backups with a future date as the oldest: they were written earlier, when the clock was ahead.
     kept.sort_by_key(|other| *other <= path);

@@ -10,7 +10,6 @@ use rustix::{
 };
 use scp_model::Timestamp;
 use serde::{Deserialize, Deserializer};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::process::{Child, Command};
 
 pub use self::progress::{Progress, Stalled};
@@ -70,8 +69,8 @@ pub fn spawn(mut command: Command) -> io::Result<Child> {
 
 /// Sets the time of the snapshot that `restic backup` creates.
 pub fn set_time(command: &mut Command, at: Timestamp) -> io::Result<()> {
-    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1_000_000);
-    let time = time.map_err(io::Error::other)?.format(&Rfc3339).map_err(io::Error::other)?;
+    let ms = i64::try_from(at.0).map_err(io::Error::other)?;
+    let time = jiff::Timestamp::from_millisecond(ms).map_err(io::Error::other)?.to_string();
     command.arg("--time").arg(time.replace('T', " ").replace('Z', "")).env("TZ", "UTC");
     Ok(())
 }

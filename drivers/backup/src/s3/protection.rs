@@ -4,7 +4,6 @@ use futures::{StreamExt, TryStreamExt};
 use rusty_s3::Method;
 use scp_model::Timestamp;
 use serde::Deserialize;
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{
     Bucket, DAY_S, REQUESTS_IN_FLIGHT, XML_NAMESPACE,
@@ -70,10 +69,9 @@ impl Bucket {
             return Ok(());
         }
 
-        let date = OffsetDateTime::from_unix_timestamp((until.0 / 1000) as i64).map_err(failed)?;
+        let date = jiff::Timestamp::from_second((until.0 / 1000) as i64).map_err(failed)?;
         let body = format!(
-            "<Retention xmlns=\"{XML_NAMESPACE}\"><Mode>{COMPLIANCE}</Mode><RetainUntilDate>{}</RetainUntilDate></Retention>",
-            date.format(&Rfc3339).map_err(failed)?
+            "<Retention xmlns=\"{XML_NAMESPACE}\"><Mode>{COMPLIANCE}</Mode><RetainUntilDate>{date}</RetainUntilDate></Retention>"
         );
 
         let request =

@@ -10,7 +10,6 @@ use scp_model::{
         upgrade::Period,
     },
 };
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::{
     net::UnixStream,
     time::{sleep, timeout},
@@ -25,7 +24,7 @@ use super::{
     source::{Recovery, has_ended_early},
 };
 use crate::{
-    engine::{Engine, whole},
+    engine::{Engine, rfc3339, whole},
     secrets::BackupKeys,
 };
 
@@ -128,8 +127,7 @@ fn plan<'a>(from: &Restore, catalog: &'a Catalog) -> Result<Plan<'a>, Refusal> {
 }
 
 pub(super) fn text(at: Timestamp) -> String {
-    let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1_000_000).ok();
-    at.and_then(|at| at.format(&Rfc3339).ok()).unwrap_or_default()
+    rfc3339(at).unwrap_or_default()
 }
 
 /// Returns why a restore is impossible, judging by the names of the backup files alone. This is checked

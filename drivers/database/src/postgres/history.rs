@@ -7,13 +7,12 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use rustix::process::{Signal, kill_process};
 use scp_host::process;
 use scp_model::Timestamp;
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::{io::BufReader, net::UnixStream, time::sleep};
 
 use super::{Postgres, SLOW_START_POLL, failed};
 use crate::{
     backup::source::{BackupSource, ClosedLogs, Recovery, backlog_bytes, ended_early},
-    engine::{ADMIN, Engine, Log, Mode, whole},
+    engine::{ADMIN, Engine, Log, Mode, rfc3339, whole},
     paced::Paced,
 };
 
@@ -205,9 +204,8 @@ impl Postgres {
     /// Replays the archived WAL, and then accepts writes.
     async fn replay_archive(&self, to: Option<Timestamp>, timeline: Option<u32>) -> io::Result<()> {
         let until = to.map(|to| {
-            let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(to.0) * 1_000_000).ok()?;
             // Write the time zone as `+00`, because PostgreSQL does not accept `Z` during startup.
-            let at = at.format(&Rfc3339).ok()?.replace('Z', "+00");
+            let at = rfc3339(to)?.replace('Z', "+00");
             Some(format!("recovery_target_time = '{at}'\n"))
         });
 

@@ -151,16 +151,24 @@ fn describe_installed(state: &State, runtime: Runtime) -> v1::AppRuntime {
     for node in state.nodes.values() {
         if let Some(version) = node.app_support.runtimes.get(&runtime) {
             nodes.push(node.profile.name.to_string());
-            versions.push(version);
+            versions.push(version.as_str());
         }
     }
 
     v1::AppRuntime {
         name: runtime.to_string(),
-        version: versions.into_iter().min().cloned(),
+        version: oldest(&versions).map(str::to_owned),
         nodes,
         ..Default::default()
     }
+}
+
+/// Compares versions by their numbers, because 3.11 precedes 3.9 as text.
+fn oldest<'a>(versions: &[&'a str]) -> Option<&'a str> {
+    versions.iter().copied().min_by_key(|version| {
+        let parts = version.split(|letter: char| !letter.is_ascii_digit());
+        parts.filter_map(|part| part.parse().ok()).collect::<Vec<u64>>()
+    })
 }
 
 fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
@@ -345,4 +353,16 @@ fn has_upstream_ended(root: &RootSpec, now: &str) -> bool {
     let Some(recipe) = root.recipe() else { return false };
     let month = now.get(..recipe.upstream_end.len());
     month > Some(recipe.upstream_end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_version_is_found_by_its_numbers() {
+        assert_eq!(oldest(&["3.11.2", "3.9.2"]), Some("3.9.2"));
+        assert_eq!(oldest(&["8.2.10", "8.2.7", "8.4"]), Some("8.2.7"));
+        assert_eq!(oldest(&[]), None);
+    }
 }

@@ -12,7 +12,8 @@ use std::{
 use anyhow::{Context, Result, bail};
 use scp_client::local::LocalRemnant;
 
-/// The folders of the data directory that have tenants' data. A name that ends with `-` is a prefix.
+/// The folders of the data directory that have tenants' data. Each has a description for the operator.
+/// A name that ends with `-` is a prefix.
 const FOLDERS: [(&str, &str); 17] = [
     ("raft", "the city's log, with names, settings and the user data of VMs"),
     ("raft-before-", "the city's log from before a recovery"),
@@ -33,25 +34,39 @@ const FOLDERS: [(&str, &str); 17] = [
     ("alerts", "the alerts that were sent"),
 ];
 
+/// The folder of the replicas, relative to the folder of an added disk.
+const DISK_REPLICAS: &str = "mount/copies";
+
 /// Lists the existing locations of tenants' data, including the replicas on added disks.
 fn places(data_dir: &Path) -> io::Result<Vec<(PathBuf, &'static str)>> {
     let entries = children(data_dir)?;
     let mut places = Vec::new();
     for (name, what) in FOLDERS {
-        let has_prefix =
-            |path: &&PathBuf| path.file_name().is_some_and(|file| file.to_string_lossy().starts_with(name));
-        match name.ends_with('-') {
-            true => places.extend(entries.iter().filter(has_prefix).map(|path| (path.clone(), what))),
-            false => places.push((data_dir.join(name), what)),
+        if name.ends_with('-') {
+            let matching = entries.iter().filter(|path| has_prefix(path, name));
+            places.extend(matching.map(|path| (path.clone(), what)));
+        } else {
+            places.push((data_dir.join(name), what));
         }
     }
 
-    let disks = children(&data_dir.join("disks"))?.into_iter();
-    places.extend(disks.map(|disk| (disk.join("mount/copies"), "replicas on an added disk")));
+    for disk in added_disks(data_dir)? {
+        places.push((disk.join(DISK_REPLICAS), "replicas on an added disk"));
+    }
+
     places.retain(|(path, _)| path.exists());
     Ok(places)
 }
 
+fn has_prefix(path: &Path, prefix: &str) -> bool {
+    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix))
+}
+
+fn added_disks(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    children(&data_dir.join("disks"))
+}
+
+/// Lists a directory. A missing directory counts as empty.
 fn children(dir: &Path) -> io::Result<Vec<PathBuf>> {
     match fs::read_dir(dir) {
         Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect(),
@@ -60,13 +75,18 @@ fn children(dir: &Path) -> io::Result<Vec<PathBuf>> {
     }
 }
 
+/// Whether `path` is, or contains, anything but directories.
 fn has_files(path: &Path) -> io::Result<bool> {
-    let mut pending = if path.is_dir() { children(path)? } else { return Ok(true) };
+    if !path.is_dir() {
+        return Ok(true);
+    }
+
+    let mut pending = children(path)?;
     while let Some(path) = pending.pop() {
-        match path.symlink_metadata()?.is_dir() {
-            true => pending.extend(children(&path)?),
-            false => return Ok(true),
+        if !path.symlink_metadata()?.is_dir() {
+            return Ok(true);
         }
+        pending.extend(children(&path)?);
     }
 
     Ok(false)
@@ -85,20 +105,23 @@ pub fn remnants(data_dir: &Path) -> Result<Vec<LocalRemnant>> {
     }
 
     // Report an unmounted disk too: its mount point is empty, but its contents are unknown.
-    for disk in children(&data_dir.join("disks"))?
-        .into_iter()
-        .filter(|child| child.is_dir() && !child.join("mount/copies").exists())
-    {
-        let path = std::path::absolute(disk.join("mount"))?.display().to_string();
-        remnants.push(LocalRemnant { path, what: "an added disk that is missing".into() });
+    for disk in added_disks(data_dir)? {
+        if disk.is_dir() && !disk.join(DISK_REPLICAS).exists() {
+            let path = std::path::absolute(disk.join("mount"))?.display().to_string();
+            remnants.push(LocalRemnant { path, what: "an added disk that is missing".into() });
+        }
     }
+
     Ok(remnants)
 }
 
 /// Removes the server's identity and all tenants' data, durably. The folders themselves stay: they may be mount points.
 pub fn erase(data_dir: &Path) -> Result<()> {
-    let first = ["identity", "city"].map(|name| data_dir.join(name)).into_iter().filter(|path| path.exists());
-    let paths: Vec<PathBuf> = first.chain(places(data_dir)?.into_iter().map(|(path, _)| path)).collect();
+    // The identity goes first: with its key and without its log, the server could vote twice.
+    let mut paths = vec![data_dir.join("identity"), data_dir.join("city")];
+    paths.retain(|path| path.exists());
+    paths.extend(places(data_dir)?.into_iter().map(|(path, _)| path));
+
     if let Some(link) = paths.iter().find(|path| path.is_symlink()) {
         bail!(
             "nothing was erased: {0} is a link, and its target may have others' files. Erase this server's files there, and \
@@ -108,9 +131,10 @@ pub fn erase(data_dir: &Path) -> Result<()> {
     }
 
     for path in paths {
-        let erased = match path.is_dir() {
-            true => empty(&path).and_then(|()| fs::File::open(&path)?.sync_all()),
-            false => fs::remove_file(&path).and_then(|()| fs::File::open(data_dir)?.sync_all()),
+        let erased = if path.is_dir() {
+            remove_contents(&path).and_then(|()| sync_dir(&path))
+        } else {
+            fs::remove_file(&path).and_then(|()| sync_dir(data_dir))
         };
         erased.with_context(|| format!("cannot erase {}", path.display()))?;
     }
@@ -118,16 +142,20 @@ pub fn erase(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    fs::File::open(dir)?.sync_all()
+}
+
 /// Empties a directory without following links or entering other file systems, because a network share
 /// mounted there holds the city's data, not this server's.
-fn empty(dir: &Path) -> io::Result<()> {
+fn remove_contents(dir: &Path) -> io::Result<()> {
     let device = dir.metadata()?.dev();
     for path in children(dir)? {
-        let found = path.symlink_metadata()?;
-        if !found.is_dir() {
+        let metadata = path.symlink_metadata()?;
+        if !metadata.is_dir() {
             fs::remove_file(&path)?;
-        } else if found.dev() == device {
-            empty(&path)?;
+        } else if metadata.dev() == device {
+            remove_contents(&path)?;
             fs::remove_dir(&path)?;
         } else {
             return Err(io::Error::other(format!(

@@ -21,7 +21,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::audit::missed::{Gap, Page};
 
 scp_backend::requests! {
-    /// Requests that only nodes send to each other.
+    /// Requests that only nodes send to each other. The number in brackets is the tag on the wire. The gaps come from
+    /// the API's requests, which share the range of tags.
     pub enum PeerRequest {
         /// Commits a log entry. Only the leader can.
         [0] Propose { entry: Bytes } -> Proposed;
@@ -51,7 +52,7 @@ scp_backend::requests! {
         [16] AnnounceRestart {} -> ();
         /// Fetches the newest audit log entries that the node has within the gap.
         [18] GetAuditPage { gap: Gap } -> Option<Page>;
-        /// Whether the server has a backup folder, and which repository is in it.
+        /// Returns `None` if the server lacks the backup folder, and otherwise the repository in it, if any.
         [19, 0] LookAtFolder { folder: String } -> Option<Option<Digest>>;
         /// Prepares a folder for backups, and returns its repository.
         [19, 1] PrepareFolder { folder: String, passphrase: String, key: String } -> Result<Digest, String>;
@@ -97,7 +98,7 @@ pub enum Proposed {
     Unknown(Text),
 }
 
-/// A request on the bulk channel for content, by its digest.
+/// A request on the bulk lane for content, by its digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantChunk {
     pub digest: Digest,
@@ -107,41 +108,23 @@ pub struct WantChunk {
 /// The purpose of a byte stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Opening {
-    Console {
-        vm: VmId,
-    },
+    /// The serial console of a VM.
+    Console { vm: VmId },
     /// A TCP connection to a port of a guest.
-    Connection {
-        vm: VmId,
-        port: u16,
-    },
+    Connection { vm: VmId, port: u16 },
     /// A query to another city, over a link of the receiving node.
-    City {
-        treaty: ResourceId,
-    },
+    City { treaty: ResourceId },
     /// The bytes of a backup in the folder of a schedule.
-    Backup {
-        schedule: ResourceId,
-        backup: Box<SavedVolume>,
-    },
+    Backup { schedule: ResourceId, backup: Box<SavedVolume> },
     /// Asks the receiver to hold writes to these volumes of one of its VMs, while the sender freezes their
     /// replicas.
-    HoldVm {
-        vm: VmId,
-        volumes: Vec<ResourceId>,
-    },
+    HoldVm { vm: VmId, volumes: Vec<ResourceId> },
     /// The terminal of a task.
-    Terminal {
-        instance: scp_model::app::InstanceKey,
-    },
+    Terminal { instance: scp_model::app::InstanceKey },
     /// A connection to a VM's VNC server.
-    Screen {
-        vm: VmId,
-    },
+    Screen { vm: VmId },
     /// Files from a backup in a target.
-    BackupFiles {
-        request: Box<scp_backend::backup_targets::FilesRequest>,
-    },
+    BackupFiles { request: Box<scp_backend::backup_targets::FilesRequest> },
 }
 
 /// Why a call has no reply.
@@ -166,16 +149,17 @@ pub async fn call<R: Request>(
     scp_backend::requests::decode_reply(&reply).map_err(|error| CallError::Format(unreadable(&error)))
 }
 
-/// Serialises a message.
+/// Encodes a message for a lane.
 pub fn pack<T: Serialize>(message: &T) -> Result<Bytes, Refusal> {
     encode(VERSION, message).map(Bytes::from).map_err(|error| unreadable(&error))
 }
 
-/// Decodes a message received on a channel.
+/// Decodes a message received on a lane, within that lane's size limit.
 pub fn unpack<T: DeserializeOwned>(lane: Lane, bytes: &[u8]) -> Result<T, Refusal> {
     decode(VERSION, bytes, lane.limits().bytes_max).map_err(|error| unreadable(&error))
 }
 
+/// The refusal for a message that cannot be encoded or decoded.
 pub(crate) fn unreadable(error: &CodecError) -> Refusal {
     Refusal::new(RefusalKind::Invalid, error.to_string())
 }

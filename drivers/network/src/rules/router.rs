@@ -38,9 +38,10 @@ use crate::{
 
 /// The rules for the entire namespace. `mtu` is the MTU advertised to its guests.
 pub(crate) fn rules(router: &Router, mtu: u32) -> Ruleset {
-    let here: Vec<_> = router.segments.values().flat_map(|segment| &segment.here).collect();
-    let mut bridge = guard(&here);
-    let mut inet = filter(router, &here);
+    let local_ports: Vec<_> = router.segments.values().flat_map(|segment| &segment.here).collect();
+    let mut bridge = bridge_table(&local_ports);
+    let mut inet = inet_table(router, &local_ports);
+
     ports::add_disabled(&mut bridge, router);
     ports::add_egress(&mut bridge, &mut inet, router);
     ports::add_pairs(&mut bridge, &mut inet, router);
@@ -82,24 +83,28 @@ fn addresses(port: &LocalPort) -> impl Iterator<Item = IpAddr> {
     port.addresses.iter().copied().chain([IpAddr::V6(names::link_local(port.mac))])
 }
 
-fn guard(ports: &[&LocalPort]) -> Table {
+/// Adds an element to a set or map that the table has. `value` is empty for a set.
+fn add_element(table: &mut Table, set: &str, key: String, value: String) {
+    let set = table.sets.get_mut(set).expect("a set is declared before it is filled");
+    set.elements.insert(key, value);
+}
+
+/// The table `bridge scp`, which prevents spoofing.
+fn bridge_table(ports: &[&LocalPort]) -> Table {
     let mut table = Table::default();
-    for (name, of) in [
+    for (name, key_type) in [
         ("port_mac", "type ifname . ether_addr"),
         ("port4", "type ifname . ether_addr . ipv4_addr"),
         ("port6", "type ifname . ether_addr . ipv6_addr"),
+        // `@th,64,128` is the target address of a neighbour advertisement.
         ("port_nd", "typeof iifname . @th,64,128"),
         ("to4", "type ifname . ipv4_addr"),
         ("to6", "type ifname . ipv6_addr"),
     ] {
-        table.set(name, of);
+        table.set(name, key_type);
     }
 
-    let mut add = |set: &str, element: String| {
-        let set = table.sets.get_mut(set).expect("all sets were made above");
-        set.elements.insert(element, String::new());
-    };
-
+    let mut add = |set: &str, element: String| add_element(&mut table, set, element, String::new());
     for port in ports {
         let tap = format!("\"{}\"", names::tap(port.id));
         let mac = names::mac(port.mac);
@@ -121,12 +126,12 @@ fn guard(ports: &[&LocalPort]) -> Table {
     }
 
     // Run before br_netfilter and anything else that inspects a frame.
-    let from = "type filter hook prerouting priority -300; policy accept;";
-    table.chain("prerouting", Chain::hooked(from, lines("iifname \"p-*\" jump from_guest")));
+    let hook = "type filter hook prerouting priority -300; policy accept;";
+    table.chain("prerouting", Chain::hooked(hook, lines("iifname \"p-*\" jump from_guest")));
     table.chain("from_guest", Chain::new(lines(FROM_GUEST)));
 
-    let to = "type filter hook postrouting priority 0; policy accept;";
-    table.chain("postrouting", Chain::hooked(to, lines("oifname \"p-*\" jump to_guest")));
+    let hook = "type filter hook postrouting priority 0; policy accept;";
+    table.chain("postrouting", Chain::hooked(hook, lines("oifname \"p-*\" jump to_guest")));
     table.chain("to_guest", Chain::new(lines(TO_GUEST)));
     table
 }
@@ -165,71 +170,94 @@ const TO_GUEST: &str = "
     drop
 ";
 
-fn filter(router: &Router, ports: &[&LocalPort]) -> Table {
+/// The table `inet scp`, which filters and translates.
+fn inet_table(router: &Router, local_ports: &[&LocalPort]) -> Table {
     let mut table = Table::default();
     for (group, members) in &router.groups {
         add_group(&mut table, *group, members);
     }
+    add_ingress(&mut table, router, local_ports);
+    add_inside_set(&mut table, router);
+    add_nat(&mut table, &router.floating);
+    add_entrance(&mut table, router);
+
+    let hook = "type filter hook forward priority filter; policy accept;";
+    table.chain("forward", Chain::hooked(hook, forward_rules(router)));
+
+    let hook = "type filter hook input priority filter; policy drop;";
+    table.chain("input", Chain::hooked(hook, input_rules(router)));
+    table
+}
+
+/// Adds the ports' ingress rules, and the maps that lead from an address to them.
+fn add_ingress(table: &mut Table, router: &Router, local_ports: &[&LocalPort]) {
     table.map("to_port4", "type ipv4_addr : verdict");
     table.map("to_port6", "type ipv6_addr : verdict");
 
-    for port in ports {
+    for port in local_ports {
         let policy = router.policies.get(port.policy).cloned().unwrap_or_default();
         let rules = policy_rules(&policy, &router.groups, Peer::Source);
+
+        // A chain is named after its rules, so ports with the same rules share it.
         let chain = format!("in_{:032x}", names::digest(rules.join("\n").as_bytes()));
         for address in addresses(port) {
             let map = if address.is_ipv4() { "to_port4" } else { "to_port6" };
-            let map = table.sets.get_mut(map).expect("both maps were made above");
-            map.elements.insert(address.to_string(), format!("jump {chain}"));
+            add_element(table, map, address.to_string(), format!("jump {chain}"));
         }
         table.chain(&chain, Chain::new(rules));
     }
+}
 
+/// Adds the set `inside`: the IPv4 ranges behind the router.
+fn add_inside_set(table: &mut Table, router: &Router) {
     let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
-    let inside = subnets.map(|subnet| subnet.range).chain(router.inner_ranges.iter().copied());
-    let inside = ports::outermost(inside.filter(|range| range.is_ipv4()));
-    let inside = inside.into_iter().map(|range| (range.to_string(), String::new()));
-    table.set("inside", "type ipv4_addr; flags interval").extend(inside);
-    translate(&mut table, &router.floating);
+    let ranges = subnets.map(|subnet| subnet.range).chain(router.inner_ranges.iter().copied());
+    let outermost = ports::outermost(ranges.filter(|range| range.is_ipv4()));
 
-    let arrival = "type filter hook prerouting priority mangle; policy accept;";
-    let arrived = match &router.entrance {
-        Some(entrance) => answer_through(&mut table, entrance),
+    let elements = outermost.into_iter().map(|range| (range.to_string(), String::new()));
+    table.set("inside", "type ipv4_addr; flags interval").extend(elements);
+}
+
+/// Adds the chain for traffic through the *entrance*: the node that forwards the router's ports.
+fn add_entrance(table: &mut Table, router: &Router) {
+    let rules = match &router.entrance {
+        Some(entrance) => answer_through(table, entrance),
         // On a bridged network, clients come through the LAN's own router, so nothing is dropped.
         None if router.lan.is_some() => vec![],
-        // Drop external traffic from a node that wrongly believes that it still forwards this router's ports
-        // (is the entrance). It would leave a conflicting conntrack entry.
+        // Drop external traffic from a node that wrongly believes that it is still the entrance. It would leave a
+        // conflicting conntrack entry.
         None => vec![format!("{FROM_ENTRANCE} drop")],
     };
-    table.chain("entrance", Chain::hooked(arrival, arrived));
 
-    let forward = "type filter hook forward priority filter; policy accept;";
-    table.chain("forward", Chain::hooked(forward, forward_rules(router)));
+    let hook = "type filter hook prerouting priority mangle; policy accept;";
+    table.chain("entrance", Chain::hooked(hook, rules));
+}
 
-    let input = "type filter hook input priority filter; policy drop;";
-    let mut input_rules = lines(INPUT);
-    input_rules.push(format!("iifname \"br*\" ip daddr {METADATA} tcp dport 80 accept"));
-    input_rules.push(format!(
+fn input_rules(router: &Router) -> Vec<String> {
+    let mut rules = lines(INPUT);
+    rules.push(format!("iifname \"br*\" ip daddr {METADATA} tcp dport 80 accept"));
+    rules.push(format!(
         "iifname \"{OUTSIDE}\" ip saddr {TRANSIT} ip daddr {TRANSIT} udp dport {PROBE_PORT} accept"
     ));
 
     let services = router.segments.values().flat_map(|segment| &segment.services);
-    input_rules.extend(services.flat_map(service_rules));
-    table.chain("input", Chain::hooked(input, input_rules));
-    table
+    rules.extend(services.flat_map(service_rules));
+    rules
 }
 
-fn service_rules(service: &Service) -> impl Iterator<Item = String> {
+/// Accepts connections to a service from guests, and from the external ranges that it admits.
+fn service_rules(service: &Service) -> Vec<String> {
     let Service { address, first_port, last_port, outside } = service;
     let family = if address.is_ipv4() { "ip" } else { "ip6" };
-    let meant = format!("{family} daddr {address} tcp dport {first_port}-{last_port} accept");
+    let accept = format!("{family} daddr {address} tcp dport {first_port}-{last_port} accept");
+    let mut rules = vec![format!("iifname \"br*\" {accept}")];
 
     // Require destination NAT for external clients, because they always arrive through a floating IP.
-    let ranges = outside.iter().filter(|range| range.is_ipv4() == address.is_ipv4());
-    let admitted = ranges
-        .map(|range| format!("iifname \"{OUTSIDE}\" ct status dnat {} ", Peer::Source.in_range(*range)));
-    let from: Vec<String> = ["iifname \"br*\" ".into()].into_iter().chain(admitted).collect();
-    from.into_iter().map(move |from| format!("{from}{meant}"))
+    for range in outside.iter().filter(|range| range.is_ipv4() == address.is_ipv4()) {
+        let source = Peer::Source.in_range(*range);
+        rules.push(format!("iifname \"{OUTSIDE}\" ct status dnat {source} {accept}"));
+    }
+    rules
 }
 
 fn forward_rules(router: &Router) -> Vec<String> {
@@ -285,8 +313,7 @@ pub(super) fn add_group(table: &mut Table, group: ResourceId, members: &BTreeSet
     table.set(&group_set(group, true), "type ipv4_addr");
     table.set(&group_set(group, false), "type ipv6_addr");
     for member in members {
-        let set = table.sets.get_mut(&group_set(group, member.is_ipv4())).expect("both sets were made above");
-        set.elements.insert(member.to_string(), String::new());
+        add_element(table, &group_set(group, member.is_ipv4()), member.to_string(), String::new());
     }
 }
 
@@ -341,7 +368,7 @@ pub(super) fn policy_rules(
     allowed.chain(["drop".into()]).collect()
 }
 
-/// The nftables match for a protocol, or `None` if it can match no packet.
+/// The nftables match for a protocol, or `None` if it can match no packet. A match that is not empty ends with a space.
 pub(super) fn protocol(protocol: Protocol, is_ipv4: bool) -> Option<String> {
     let ports = |name: &str, first: u16, last: u16| match first.cmp(&last) {
         Ordering::Less => Some(format!("{name} dport {first}-{last} ")),
@@ -368,8 +395,8 @@ pub(super) fn protocol(protocol: Protocol, is_ipv4: bool) -> Option<String> {
 /// addresses, so any other source is external.
 const FROM_ENTRANCE: &str = "iifname \"br*\" ip saddr != @inside ip daddr @inside";
 
-/// Routes guests' replies back through the entrance (the node that forwards the router's ports) if the client
-/// came through it. There they get the address that the client used.
+/// Routes guests' replies back through the entrance if the client came through it.
+/// There they get the address that the client used.
 ///
 /// The connection's state identifies such replies. If that state is gone because this node used to be the
 /// entrance, the port number does.
@@ -383,8 +410,7 @@ fn answer_through(table: &mut Table, entrance: &Entrance) -> Vec<String> {
             ForwardProtocol::Tcp => "answers_tcp",
             ForwardProtocol::Udp => "answers_udp",
         };
-        let set = table.sets.get_mut(set).expect("both sets were made above");
-        set.elements.insert(format!("{address} . {port}"), String::new());
+        add_element(table, set, format!("{address} . {port}"), String::new());
     }
 
     let mark = format!("ct mark set {ENTRANCE_MARK}");
@@ -407,20 +433,18 @@ const ANSWERS: [(&str, &str); 2] = [("answers_tcp", "tcp sport"), ("answers_udp"
 /// A guest that connects to its own floating IP would answer itself, bypassing the router. Such a connection
 /// is therefore treated as coming from outside, under the floating IP: its packets go to the node and come
 /// back.
-fn translate(table: &mut Table, floating: &[Floating]) {
+fn add_nat(table: &mut Table, floating: &[Floating]) {
     table.map("in", "type ipv4_addr : ipv4_addr");
     table.map("out", "type ipv4_addr : ipv4_addr");
     table.set("ways_out", "type ipv4_addr");
     table.set("own", "type ipv4_addr . ipv4_addr");
     table.map("own_out", "type ipv4_addr . ipv4_addr : ipv4_addr");
 
-    for (map, _) in INTO.into_iter().chain(BACK) {
+    for (map, _) in DNAT_MAPS.into_iter().chain(SNAT_MAPS) {
         table.map(map, "type ipv4_addr . inet_service : ipv4_addr . inet_service");
     }
 
-    let mut add = |map: &str, key: String, to: String| {
-        table.sets.get_mut(map).expect("all maps were made above").elements.insert(key, to);
-    };
+    let mut add = |map: &str, key: String, value: String| add_element(table, map, key, value);
     for Floating { address, leads_to, .. } in floating {
         match leads_to {
             LeadsTo::Port(port) => {
@@ -431,15 +455,15 @@ fn translate(table: &mut Table, floating: &[Floating]) {
             }
             LeadsTo::Forwards(forwards) => {
                 for forward in forwards {
-                    let (into, back) = match forward.protocol {
+                    let (dnat_map, snat_map) = match forward.protocol {
                         ForwardProtocol::Tcp => ("in_tcp", "out_tcp"),
                         ForwardProtocol::Udp => ("in_udp", "out_udp"),
                     };
 
                     let outside = format!("{address} . {}", forward.port);
                     let inside = format!("{} . {}", forward.to, forward.to_port);
-                    add(into, outside.clone(), inside.clone());
-                    add(back, inside, outside);
+                    add(dnat_map, outside.clone(), inside.clone());
+                    add(snat_map, inside, outside);
 
                     let own = format!("{} . {address}", forward.to);
                     add("own", own.clone(), String::new());
@@ -449,22 +473,22 @@ fn translate(table: &mut Table, floating: &[Floating]) {
         }
     }
 
-    let mut into = lines("ip saddr . ip daddr @own accept\ndnat ip to ip daddr map @in");
-    into.extend(INTO.map(|(map, port)| format!("dnat ip to ip daddr . {port} map @{map}")));
-    table
-        .chain("prerouting", Chain::hooked("type nat hook prerouting priority dstnat; policy accept;", into));
+    let mut dnat = lines("ip saddr . ip daddr @own accept\ndnat ip to ip daddr map @in");
+    dnat.extend(DNAT_MAPS.map(|(map, port)| format!("dnat ip to ip daddr . {port} map @{map}")));
+    let hook = "type nat hook prerouting priority dstnat; policy accept;";
+    table.chain("prerouting", Chain::hooked(hook, dnat));
 
-    let mut back = lines("snat ip to ip saddr map @out\nsnat ip to ip saddr . ip daddr map @own_out");
-    back.extend(BACK.map(|(map, port)| format!("snat ip to ip saddr . {port} map @{map}")));
-    back.push("masquerade".into());
+    let mut snat = lines("snat ip to ip saddr map @out\nsnat ip to ip saddr . ip daddr map @own_out");
+    snat.extend(SNAT_MAPS.map(|(map, port)| format!("snat ip to ip saddr . {port} map @{map}")));
+    snat.push("masquerade".into());
 
-    let back = back.into_iter().map(|rule| format!("oifname \"{OUTSIDE}\" {rule}"));
+    let outbound = snat.into_iter().map(|rule| format!("oifname \"{OUTSIDE}\" {rule}"));
     let hook = "type nat hook postrouting priority srcnat; policy accept;";
-    table.chain("postrouting", Chain::hooked(hook, back.collect()));
+    table.chain("postrouting", Chain::hooked(hook, outbound.collect()));
 }
 
-/// Maps of forwarded ports, each with its lookup key.
-const INTO: [(&str, &str); 2] = [("in_tcp", "tcp dport"), ("in_udp", "udp dport")];
+/// The destination NAT maps of forwarded ports, each with its lookup key.
+const DNAT_MAPS: [(&str, &str); 2] = [("in_tcp", "tcp dport"), ("in_udp", "udp dport")];
 /// The source NAT maps of forwarded ports. A guest's packets from such a port get the same translation as its
 /// replies, even if the guest sends first or no connection is tracked.
-const BACK: [(&str, &str); 2] = [("out_tcp", "tcp sport"), ("out_udp", "udp sport")];
+const SNAT_MAPS: [(&str, &str); 2] = [("out_tcp", "tcp sport"), ("out_udp", "udp sport")];

@@ -30,7 +30,7 @@ pub(super) const SLOW_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(40);
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 const BACKOFF: Backoff = Backoff::from_millis(50, 2_000);
 /// Size of the largest possible response: a page of 1000 VMs with all their keys.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 pub(super) fn builder() -> reqwest::ClientBuilder {
     reqwest::Client::builder()
@@ -150,13 +150,13 @@ pub(super) enum Attempt {
 pub(super) type Attempted = std::result::Result<(StatusCode, Bytes), Attempt>;
 
 /// Length of the excerpt that is shown of an unintelligible response.
-const TOLD_CHARACTERS: usize = 120;
+const EXCERPT_CHARACTERS: usize = 120;
 
 /// Parses a response's JSON. The error says what is wrong with it, and how it begins.
 pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     serde_json::from_slice(body).map_err(|error| {
         let text = String::from_utf8_lossy(body);
-        let begins: String = text.chars().take(TOLD_CHARACTERS).collect();
+        let begins: String = text.chars().take(EXCERPT_CHARACTERS).collect();
         ClientError::BadAnswer { why: format!("{error}; it begins with {begins:?}") }
     })
 }
@@ -170,6 +170,7 @@ impl Client {
 
     /// Sends the call and returns the raw response.
     pub(crate) async fn bytes(&self, call: Call) -> Result<Bytes> {
+        // A client inside a node calls the routes directly, without retries.
         if let Some(routes) = &self.routes {
             let mut url = self.url("", &call.path)?;
             url.query_pairs_mut().extend_pairs(&call.query);
@@ -178,6 +179,7 @@ impl Client {
             return response.map_err(|problem| ClientError::Problem(Box::new(problem)));
         }
 
+        // All attempts of a change carry the same idempotency key, so the city applies it at most once.
         let key = if call.method == Method::GET {
             None
         } else {
@@ -185,44 +187,57 @@ impl Client {
         };
         let deadline = Instant::now() + self.deadline;
         let mut backoff = Pauses::default();
-
         let mut failures = Failures::default();
         let mut no_quorum_since: Option<Instant> = None;
+
         for round in 0usize.. {
             let address = self.address(round);
-            let limit = deadline.min(Instant::now() + call.attempt_timeout.max(self.attempt_timeout_min));
+            let attempt_timeout = call.attempt_timeout.max(self.attempt_timeout_min);
+            let attempt_deadline = deadline.min(Instant::now() + attempt_timeout);
             let mut url = self.url(&address, &call.path)?;
             if !call.query.is_empty() {
                 url.query_pairs_mut().extend_pairs(&call.query);
             }
 
-            let attempt = match timeout_at(limit, self.attempt(&call, url, round, key)).await {
+            let attempt = match timeout_at(attempt_deadline, self.attempt(&call, url, round, key)).await {
                 Ok(attempt) => attempt,
                 Err(_) => Err(Attempt::Lost(format!("{address}: no answer in time"))),
             };
 
-            let mut pause = (round + 1).is_multiple_of(self.address_count());
-            match attempt {
+            let should_pause = match attempt {
                 Ok((status, body)) if status.is_success() => {
                     self.prefer(round);
                     return Ok(body);
                 }
                 Ok((status, body)) => {
-                    let is_hopeless = failures.problem.insert(problem(status, &body)).code == "no_quorum"
-                        && no_quorum_since.get_or_insert_with(Instant::now).elapsed() >= self.quorum_deadline;
-                    pause = true;
-                    if is_hopeless || !worth_repeating(status) {
+                    let reported = problem(status, &body);
+                    let lacks_quorum = reported.code == "no_quorum";
+                    failures.problem = Some(reported);
+
+                    // The wait for a quorum has its own deadline, from the first such response.
+                    if lacks_quorum {
+                        let since = *no_quorum_since.get_or_insert_with(Instant::now);
+                        if since.elapsed() >= self.quorum_deadline {
+                            break;
+                        }
+                    }
+                    if !worth_repeating(status) {
                         break;
                     }
+                    true
                 }
-                Err(Attempt::Refused(why)) => failures.refused.push(why),
+                Err(Attempt::Refused(why)) => {
+                    failures.refused.push(why);
+                    // Pause only after the last address of a cycle.
+                    (round + 1).is_multiple_of(self.address_count())
+                }
                 Err(Attempt::Lost(why)) => {
                     failures.lost = Some(why);
-                    pause = true;
+                    true
                 }
-            }
+            };
 
-            let wait = if pause { backoff.next() } else { Duration::ZERO };
+            let wait = if should_pause { backoff.next() } else { Duration::ZERO };
             if Instant::now() + wait >= deadline {
                 break;
             }
@@ -234,12 +249,17 @@ impl Client {
 
     /// Makes one attempt. The first attempt of a change is batched if other changes are in flight.
     async fn attempt(&self, call: &Call, url: Url, round: usize, key: Option<RequestId>) -> Attempted {
-        let place = key.and_then(|_| self.batcher.alone());
-        let first = if round == 0 && place.is_none() { key } else { None };
-        match first.and_then(|key| self.change(call, &url, key)) {
-            Some(change) => self.in_company(change).await,
-            None => self.ask(call, url, key).await,
+        // The permit is held until the response has arrived, so it counts the unbatched changes in flight.
+        let unbatched_permit = key.and_then(|_| self.batcher.alone());
+        if round == 0
+            && unbatched_permit.is_none()
+            && let Some(key) = key
+            && let Some(change) = self.change(call, &url, key)
+        {
+            return self.in_company(change).await;
         }
+
+        self.send_unbatched(call, url, key).await
     }
 
     pub(super) fn request_for(&self, call: &Call, url: Url, key: Option<RequestId>) -> RequestBuilder {
@@ -254,7 +274,7 @@ impl Client {
         request
     }
 
-    async fn ask(&self, call: &Call, url: Url, key: Option<RequestId>) -> Attempted {
+    async fn send_unbatched(&self, call: &Call, url: Url, key: Option<RequestId>) -> Attempted {
         let address = url.authority().to_owned();
         let mut response = self.transmit(self.request_for(call, url, key), &address).await?;
         let status = response.status();
@@ -264,7 +284,7 @@ impl Client {
         loop {
             match response.chunk().await {
                 Ok(None) => return Ok((status, body.into())),
-                Ok(Some(chunk)) if body.len() + chunk.len() <= ANSWER_BYTES_MAX => {
+                Ok(Some(chunk)) if body.len() + chunk.len() <= RESPONSE_BYTES_MAX => {
                     body.extend_from_slice(&chunk)
                 }
                 Ok(Some(_)) => return Err(Attempt::Lost(format!("{address}: the answer is too large"))),
@@ -367,6 +387,7 @@ impl Client {
     }
 }
 
+/// The failed attempts of one call: the last problem, the last lost request, and every refused connection.
 #[derive(Default)]
 struct Failures {
     problem: Option<Problem>,

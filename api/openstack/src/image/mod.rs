@@ -50,7 +50,7 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/images/{id}/file", get(data::download).put(data::upload))
         .route("/images/{id}/tasks", get(tasks))
         .route("/images/{id}/tags/{tag}", put(add_tag).delete(remove_tag))
-        .route("/images/{id}/actions/{action}", post(act))
+        .route("/images/{id}/actions/{action}", post(set_activation))
         .route("/images/{id}/members", get(members::list).post(members::add))
         .route(
             "/images/{id}/members/{member}",
@@ -64,7 +64,7 @@ pub(super) fn routes() -> Router<Cloud> {
 }
 
 /// The only metadata definition. Horizon's forms for images and metadata fail if none applies to their resource.
-fn definition() -> Value {
+fn metadata_definition() -> Value {
     json!({
         "namespace": "Platform",
         "display_name": "Platform",
@@ -77,11 +77,11 @@ fn definition() -> Value {
 }
 
 async fn namespaces(_: Os) -> Reply {
-    ok(&json!({ "namespaces": [definition()] }))
+    ok(&json!({ "namespaces": [metadata_definition()] }))
 }
 
 async fn namespace(_: Os) -> Reply {
-    ok(&definition())
+    ok(&metadata_definition())
 }
 
 /// Whether the image is a copy of a volume that Cinder manages.
@@ -114,21 +114,23 @@ fn find_own<'a>(os: &'a Os, id: &str) -> Result<&'a Image> {
     Ok(image)
 }
 
+/// The image's status in Glance's terms, in which `killed` means that its data did not arrive or is lost.
 pub(super) fn status(os: &Os, image: &Image) -> &'static str {
     match &image.pending {
         None if image.settings.is_deactivated => "deactivated",
         None => "active",
-        Some(Pending::InReplicas)
-            if os.state.snapshot_of(image).is_none_or(|snapshot| snapshot.holders.is_empty()) =>
-        {
-            "killed"
-        }
+        Some(Pending::InReplicas) if is_snapshot_lost(os, image) => "killed",
         Some(Pending::InReplicas) if is_of_cinder(image) => "active",
         Some(Pending::InReplicas) => "saving",
         Some(Pending::Queued) => "queued",
         Some(Pending::Saving { node, since }) if !data::is_abandoned(os, image.id, *node, *since) => "saving",
         Some(Pending::Saving { .. } | Pending::Failed { .. }) => "killed",
     }
+}
+
+/// Whether no replica holds the snapshot that has the image's data.
+fn is_snapshot_lost(os: &Os, image: &Image) -> bool {
+    os.state.snapshot_of(image).is_none_or(|snapshot| snapshot.holders.is_empty())
 }
 
 fn visibility(os: &Os, image: &Image) -> &'static str {
@@ -153,17 +155,20 @@ pub(super) fn view(os: &Os, image: &Image) -> Value {
     let id = image.id;
     let annotations = os.state.annotations(subject);
 
+    // A pending image has no content yet, so its formats are those that the client declared.
     let content = image.pending.is_none().then_some(&image.content);
-    let (hash_name, hash) = match &image.checksums {
-        Some(checksums) => Some(("sha512", checksums.sha512.clone())),
-        None => content.map(|content| ("sha256", content.digest.to_string())),
-    }
-    .unzip();
+    let (hash_name, hash) = match (&image.checksums, content) {
+        (Some(checksums), _) => (Some("sha512"), Some(checksums.sha512.clone())),
+        (None, Some(content)) => (Some("sha256"), Some(content.digest.to_string())),
+        (None, None) => (None, None),
+    };
 
     let disk_format = match content {
         Some(content) => Some(format_name(content.format)),
         None => annotations.attribute(DISK_FORMAT),
     };
+    let container_format =
+        if content.is_some() { Some("bare") } else { annotations.attribute(CONTAINER_FORMAT) };
 
     let mut view = json!({
         "id": id.to_string(),
@@ -174,13 +179,13 @@ pub(super) fn view(os: &Os, image: &Image) -> Value {
         "protected": image.settings.is_protected,
         "os_hidden": annotations.attribute(HIDDEN) == Some("true"),
         "disk_format": disk_format,
-        "container_format": content.map(|_| "bare").or(annotations.attribute(CONTAINER_FORMAT)),
+        "container_format": container_format,
         "size": content.map(|content| content.size_bytes),
         "virtual_size": content.map(|content| content.virtual_size_bytes),
         "checksum": image.checksums.as_ref().map(|checksums| &checksums.md5),
         "os_hash_algo": hash_name,
         "os_hash_value": hash,
-        "min_disk": image.settings.min_disk_mib.div_ceil(1 << 10),
+        "min_disk": image.settings.min_disk_mib.div_ceil(1024),
         "min_ram": image.settings.min_memory_mib,
         "tags": annotations.tags,
         "created_at": time::seconds(image.created_at),
@@ -195,6 +200,7 @@ pub(super) fn view(os: &Os, image: &Image) -> Value {
         object.insert("os_glance_failure".into(), why.as_str().into());
     }
 
+    // Glance shows properties beside its own fields, which they must not replace.
     for (key, value) in &annotations.metadata {
         object.entry(key).or_insert_with(|| value.as_str().into());
     }
@@ -220,7 +226,9 @@ async fn create(mut os: Os, Envelope(mut body): Envelope) -> Reply {
     body.entry("visibility").or_insert_with(|| "shared".into());
 
     let mut edit = Edit::default();
-    body.into_iter().try_for_each(|(key, value)| edit.set(&os, None, &key, value))?;
+    for (key, value) in body {
+        edit.set(&os, None, &key, value)?;
+    }
 
     let Edit { changes, annotations, visibility } = edit;
     let visibility = visibility.unwrap_or(Visibility::Private);
@@ -228,8 +236,9 @@ async fn create(mut os: Os, Envelope(mut body): Envelope) -> Reply {
         .await?;
 
     let mut response = created(&view(&os, find(&os, &id.to_string())?))?;
-    let location = HeaderValue::try_from(os.url(&format!("/image/v2/images/{id}"))).ok();
-    response.headers_mut().extend(location.map(|location| (header::LOCATION, location)));
+    if let Ok(location) = HeaderValue::try_from(os.url(&format!("/image/v2/images/{id}"))) {
+        response.headers_mut().insert(header::LOCATION, location);
+    }
     Ok(response)
 }
 
@@ -251,6 +260,7 @@ pub(super) async fn delete(os: &mut Os, id: ImageId) -> Result<()> {
     let image = os.state.compute.images.get(&id).ok_or_else(|| Fault::not_found("Image", &id.to_string()))?;
     os.may(action_for(image.visibility), Scope::Project(image.project))?;
     scp_server::routes::image::is_in_no_vm_snapshot(&os.state, image)?;
+
     let deleted = os.commit(Command::RetireImage(RetireImage { id }), None).await;
     deleted.map_err(|fault| if fault.is(Code::WrongState) { fault.with_status(403) } else { fault })
 }
@@ -276,7 +286,8 @@ async fn remove_tag(mut os: Os, Ids(id, tag): Ids) -> Reply {
     empty(StatusCode::NO_CONTENT)
 }
 
-async fn act(mut os: Os, Ids(id, action): Ids) -> Reply {
+/// Handles the actions `deactivate` and `reactivate`.
+async fn set_activation(mut os: Os, Ids(id, action): Ids) -> Reply {
     let image = find_own(&os, &id)?;
     let is_deactivated = match action.as_str() {
         "deactivate" => true,
@@ -301,7 +312,6 @@ async fn tasks(os: Os, Id(id): Id) -> Reply {
 
 /// There are no import methods: data is uploaded to an image's `file`.
 async fn import_methods(_: Os) -> Reply {
-    ok(
-        &json!({ "import-methods": { "description": "Import methods available.", "type": "array", "value": [] } }),
-    )
+    let methods = json!({ "description": "Import methods available.", "type": "array", "value": [] });
+    ok(&json!({ "import-methods": methods }))
 }

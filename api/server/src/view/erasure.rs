@@ -40,6 +40,7 @@ const EXPECTED_WITHIN_MS: u64 = 3600 * 1000;
 /// every 30.
 const LOGS_REMOVED_WITHIN_MS: u64 = 60 * 1000;
 
+/// What the statement does not cover.
 const LIMITS: [&str; 5] = [
     "Images and uploads are overwritten in the background where the storage allows it. That is not confirmed, and root can read them until then. Other files are removed, and their blocks are not overwritten. Unencrypted data may be recoverable from a disk until they are reused.",
     "Each server removes unpacked packages, queued mail and the logs of applications and load balancers without a confirmation. The history of load stays for a week. The system's journal and libvirt's logs stay.",
@@ -55,11 +56,16 @@ pub(crate) fn erasure(
     record: &ProjectErasure,
     now: Timestamp,
 ) -> v1::ProjectErasure {
-    let mut left = in_state(state, id, record);
-    left.extend(on_servers(state, id, record));
+    let mut left = left_in_state(state, id, record);
+    left.extend(left_on_servers(state, id, record));
     left.extend(logs_on_down_servers(state, record));
-    left.extend(state.outside_copies().filter_map(|(number, copy)| outside(state, id, record, number, copy)));
+    left.extend(
+        state.outside_copies().filter_map(|(number, copy)| left_outside(state, id, record, number, copy)),
+    );
     left.extend(retained(state, record));
+
+    let is_key_destroyed = record.had_key && !state.keys.projects.contains_key(&id);
+    let key_destroyed_at = if is_key_destroyed { record.removed_at } else { None };
 
     v1::ProjectErasure {
         city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },
@@ -71,11 +77,7 @@ pub(crate) fn erasure(
         approved_by: record.approved_by.iter().map(ToString::to_string).collect(),
         started_at: record.started_at.into(),
         removed_at: record.removed_at.map(Into::into),
-        key_destroyed_at: if record.had_key && !state.keys.projects.contains_key(&id) {
-            record.removed_at.map(Into::into)
-        } else {
-            None
-        },
+        key_destroyed_at: key_destroyed_at.map(Into::into),
         answered_at: now.into(),
         known_from: state.residency.holdings_known_from.into(),
         erased: erased(state, id, record),
@@ -88,26 +90,33 @@ fn is_of(copy: &OutsideCopy, project: ProjectId) -> bool {
     copy.project.as_ref().is_some_and(|(id, _)| *id == project)
 }
 
+/// Lists the data whose removal is confirmed.
 fn erased(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedData> {
-    let copies = || state.residency.outside.values().filter(|copy| is_of(copy, id));
+    let mut erased = erased_on_servers(state, id, record);
+    erased.extend(erased_folders(record));
+    erased.extend(copies_of(state, id).filter_map(|copy| erased_copy(record, copy)));
+    erased
+}
+
+fn copies_of(state: &State, project: ProjectId) -> impl Iterator<Item = &OutsideCopy> {
+    state.residency.outside.values().filter(move |copy| is_of(copy, project))
+}
+
+fn erased_on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedData> {
     let past = state.residency.past_holdings.iter();
-    let past = past.filter(|holding| holding.held.project == Some(id) && holding.until >= record.started_at);
+    let past = past.filter(|past| past.held.project == Some(id) && past.until >= record.started_at);
 
     // Omit volume heads, which store no data, and backups, whose residency records end without confirmation
     // that the data was removed.
-    let past = past.filter(|holding| {
-        !matches!(
-            holding.holding,
-            Holding::Unit(Unit::Head(_)) | Holding::Backup(_) | Holding::VolumeBackup(_)
-        )
+    let past = past.filter(|past| {
+        !matches!(past.holding, Holding::Unit(Unit::Head(_)) | Holding::Backup(_) | Holding::VolumeBackup(_))
     });
-    let mut confirmed: BTreeMap<_, _> =
-        past.map(|holding| ((holding.node, holding.holding), holding)).collect();
+    let mut confirmed: BTreeMap<_, _> = past.map(|past| ((past.node, past.holding), past)).collect();
 
     // Do not count data as erased if it is still listed as a holding or an outside copy. A holding's record
     // also ends, without any removal, when its server leaves the city or moves to another country.
     confirmed.retain(|key, _| !state.residency.holdings.contains_key(key));
-    for copy in copies() {
+    for copy in copies_of(state, id) {
         if let (CopyContent::Holding(holding), Some((node, _))) = (copy.content, copy.place.server()) {
             confirmed.remove(&(node, holding));
         }
@@ -120,7 +129,10 @@ fn erased(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedDa
         at: past.until.into(),
         confirmed_by: format!("node {}", past.node_name),
     });
+    holdings.collect()
+}
 
+fn erased_folders(record: &ProjectErasure) -> Vec<ErasedData> {
     let folders = record.folders.iter().map(|((path, node), at)| ErasedData {
         kind: "volume_backups".into(),
         name: record.name.to_string(),
@@ -128,18 +140,19 @@ fn erased(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedDa
         at: (*at).into(),
         confirmed_by: format!("node {node}"),
     });
+    folders.collect()
+}
 
-    let ended = copies().filter_map(|copy| {
-        let end = copy.end.as_ref().filter(|end| end.at >= record.started_at)?;
-        Some(ErasedData {
-            kind: copy.content.word().into(),
-            name: copy.name.to_string(),
-            place: place(copy),
-            at: end.at.into(),
-            confirmed_by: end.confirmed_by.clone()?,
-        })
-    });
-    holdings.chain(folders).chain(ended).collect()
+/// Describes an outside copy if its removal was confirmed after the erasure started.
+fn erased_copy(record: &ProjectErasure, copy: &OutsideCopy) -> Option<ErasedData> {
+    let end = copy.end.as_ref().filter(|end| end.at >= record.started_at)?;
+    Some(ErasedData {
+        kind: copy.content.word().into(),
+        name: copy.name.to_string(),
+        place: place(copy),
+        at: end.at.into(),
+        confirmed_by: end.confirmed_by.clone()?,
+    })
 }
 
 fn place(copy: &OutsideCopy) -> String {
@@ -161,7 +174,7 @@ fn remaining(kind: &str, name: impl ToString, place: String, until: impl Into<St
 }
 
 /// Lists the data still in the state: the project itself, and the backup folders that its erasure waits for.
-fn in_state(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<RemainingData> {
+fn left_in_state(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<RemainingData> {
     if record.removed_at.is_some() {
         return Vec::new();
     }
@@ -169,12 +182,12 @@ fn in_state(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Remain
     let schedules = state.each::<BackupSchedule>().filter(|(resource, _)| resource.project == Some(id));
     let folders = schedules.map(|(resource, schedule)| {
         let failures = schedule.volumes.values().filter_map(|volume| volume.failure.as_ref());
-        let until =
-            match failures.filter(|failure| failure.at >= record.started_at).max_by_key(|failure| failure.at)
-            {
-                Some(failure) => format!("until this is fixed: {}", failure.why),
-                None => "until a server that sees the folder has removed them".into(),
-            };
+        let latest_failure =
+            failures.filter(|failure| failure.at >= record.started_at).max_by_key(|failure| failure.at);
+        let until = match latest_failure {
+            Some(failure) => format!("until this is fixed: {}", failure.why),
+            None => "until a server that sees the folder has removed them".into(),
+        };
         remaining("volume_backups", &resource.name, format!("in {}", schedule.folder), until)
     });
 
@@ -183,20 +196,23 @@ fn in_state(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Remain
     folders.chain([project]).map(|remaining| RemainingData { in_progress: true, ..remaining }).collect()
 }
 
-fn awaited(state: &State, node: NodeId, kind: &str, name: impl ToString) -> RemainingData {
+/// Describes data whose removal `node` has yet to confirm.
+fn awaiting_confirmation(state: &State, node: NodeId, kind: &str, name: impl ToString) -> RemainingData {
     let server = node_reference(state, node).name;
     let is_up = state.nodes.get(&node).is_some_and(|node| node.is_up());
-    let until = match is_up {
-        true => format!("until {server} confirms the removal"),
-        false => format!("until {server}, which is down, returns and confirms the removal"),
+    let until = if is_up {
+        format!("until {server} confirms the removal")
+    } else {
+        format!("until {server}, which is down, returns and confirms the removal")
     };
     RemainingData { in_progress: is_up, ..remaining(kind, name, format!("on {server}"), until) }
 }
 
-fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<RemainingData> {
+/// Lists the holdings of the project whose removal no server has confirmed yet.
+fn left_on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<RemainingData> {
     let held = state.residency.holdings.iter().filter(|(_, held)| held.project == Some(id));
     let left = held.filter_map(|((node, holding), held)| {
-        let entry = awaited(state, *node, holding.word(), &held.name);
+        let entry = awaiting_confirmation(state, *node, holding.word(), &held.name);
         match holding {
             // Skip this backup, because the report already lists the backup folder that contains it.
             Holding::VolumeBackup(_) if record.removed_at.is_none() => None,
@@ -248,39 +264,46 @@ fn logs_on_down_servers(state: &State, record: &ProjectErasure) -> Vec<Remaining
 }
 
 fn is_same_target(a: &OutsideCopy, b: &OutsideCopy) -> bool {
-    matches!((&a.place, &b.place), (CopyPlace::Target { identity: a, .. }, CopyPlace::Target { identity: b, .. }) if a == b)
+    let CopyPlace::Target { identity: first, .. } = &a.place else { return false };
+    let CopyPlace::Target { identity: second, .. } = &b.place else { return false };
+    first == second
+}
+
+/// Describes the backups of the city's state in a target, if the project has used that target too.
+fn left_state_backups(state: &State, id: ProjectId, copy: &OutsideCopy) -> Option<RemainingData> {
+    if !copies_of(state, id).any(|other| is_same_target(other, copy)) {
+        return None;
+    }
+
+    let until = "until the backups of the city's state from before the erasure have expired or are deleted";
+    Some(remaining("state_backups", "settings, wrapped key, backup password", place(copy), until))
 }
 
 /// Describes a copy outside the city's servers that contains either the project's data or the city's records
 /// from the project's lifetime.
-fn outside(
+fn left_outside(
     state: &State,
     id: ProjectId,
     record: &ProjectErasure,
     number: u64,
     copy: &OutsideCopy,
 ) -> Option<RemainingData> {
+    if copy.project.is_none() && matches!(copy.place, CopyPlace::Target { .. }) {
+        return left_state_backups(state, id, copy);
+    }
+
     let is_of_city = copy.project.is_none() && copy.since >= record.project_created_at;
+    if !is_of(copy, id) && !is_of_city {
+        return None;
+    }
+
     let kind = copy.content.word();
     match &copy.place {
-        CopyPlace::Target { .. } if copy.project.is_none() => {
-            let until =
-                "until the backups of the city's state from before the erasure have expired or are deleted";
-            let had_project =
-                state.residency.outside.values().any(|other| is_of(other, id) && is_same_target(other, copy));
-            if had_project {
-                Some(remaining("state_backups", "settings, wrapped key, backup password", place(copy), until))
-            } else {
-                None
-            }
-        }
-        _ if !is_of(copy, id) && !is_of_city => None,
         CopyPlace::Target { locked_until: Some(end), .. } => Some(RemainingData {
             expected_end: Some((*end).into()),
             ..remaining(kind, &copy.name, place(copy), "until its locks end; the recovery code opens it")
         }),
-        CopyPlace::Target { .. } if state.repository_of_copy(number).is_some() => {
-            let key = state.repository_of_copy(number)?;
+        CopyPlace::Target { .. } if let Some(key) = state.repository_of_copy(number) => {
             let is_writable =
                 state.backups.targets.get(&key.target).is_some_and(|target| !target.settings.is_paused);
             let until = "until a server that can write to the target has removed it; the project's key stays until then";
@@ -303,7 +326,7 @@ fn outside(
             let until = "until these audit files, which hold user data and secrets, expire";
             Some(remaining(kind, &copy.name, place(copy), until))
         }
-        CopyPlace::Server { node, .. } => Some(awaited(state, *node, kind, &copy.name)),
+        CopyPlace::Server { node, .. } => Some(awaiting_confirmation(state, *node, kind, &copy.name)),
         CopyPlace::FormerServer { .. }
         | CopyPlace::Folder { .. }
         | CopyPlace::City { .. }
@@ -354,6 +377,7 @@ fn retained(state: &State, record: &ProjectErasure) -> [RemainingData; 3] {
     ]
 }
 
+/// Warns about erasures that take longer than expected.
 pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
     let slow = state.residency.erasures.iter().filter(|(_, erasure)| {
         erasure.removed_at.is_none() && now.since_ms(erasure.started_at) > EXPECTED_WITHIN_MS

@@ -1,4 +1,7 @@
 //! Converts the settings of networks, subnets, routers and ports between requests, responses and specs.
+//!
+//! A function named after a kind applies a request's settings to a spec. Absent settings keep their values, and faulty ones
+//! are recorded in `invalid`. The matching `of_` function returns the settings for a response.
 
 use std::fmt::Display;
 
@@ -24,28 +27,34 @@ pub fn mac_text(mac: Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
-fn pool(text: &str) -> Result<AddressPool, Text> {
+/// Parses `FIRST-LAST`.
+fn parse_pool(text: &str) -> Result<AddressPool, Text> {
     let (first, last) =
         text.split_once('-').ok_or_else(|| format!("{text:?} is not a pool, as 10.1.0.100-10.1.0.199 is"))?;
     Ok(AddressPool { first: address(first)?, last: address(last)? })
 }
 
-fn route(text: &str) -> Result<StaticRoute, Text> {
+/// Parses `RANGE=GATEWAY`.
+fn parse_route(text: &str) -> Result<StaticRoute, Text> {
     let (to, via) =
         text.split_once('=').ok_or_else(|| format!("{text:?} is not a route, as 10.9.0.0/16=10.1.0.5 is"))?;
     Ok(StaticRoute { to: to.parse().map_err(|error| Text::of(&error))?, via: address(via)? })
 }
 
-fn pair(text: &str) -> Result<AddressPair, Text> {
-    let (range, given) = text.split_once('=').map_or((text, None), |(range, mac)| (range, Some(mac)));
+/// Parses `RANGE` or `RANGE=MAC`.
+fn parse_pair(text: &str) -> Result<AddressPair, Text> {
+    let (range, given_mac) = match text.split_once('=') {
+        Some((range, given_mac)) => (range, Some(given_mac)),
+        None => (text, None),
+    };
     Ok(AddressPair {
         range: range.parse().map_err(|error| Text::of(&error))?,
-        mac: given.map(mac).transpose()?,
+        mac: given_mac.map(mac).transpose()?,
     })
 }
 
 /// Replaces a list if the request has one.
-fn replace<T, L: FromIterator<T>>(
+fn replace_list<T, L: FromIterator<T>>(
     list: &mut L,
     field: &str,
     texts: Option<&[String]>,
@@ -59,10 +68,13 @@ fn replace<T, L: FromIterator<T>>(
 
 /// Sets a flag that is stored as the opposite of its setting.
 fn set_opposite(is_off: &mut bool, is_on: Option<bool>) {
-    *is_off = is_on.map_or(*is_off, |is_on| !is_on);
+    if let Some(is_on) = is_on {
+        *is_off = !is_on;
+    }
 }
 
-fn texts(items: impl IntoIterator<Item: Display>) -> Option<Vec<String>> {
+/// Formats a list for a response, in which every setting is present.
+fn to_texts(items: impl IntoIterator<Item: Display>) -> Option<Vec<String>> {
     Some(items.into_iter().map(|item| item.to_string()).collect())
 }
 
@@ -86,9 +98,9 @@ pub(super) fn subnet(
 ) -> SubnetOptions {
     set_opposite(&mut options.has_no_gateway, settings.default_route);
     set_opposite(&mut options.has_no_dhcp, settings.dhcp);
-    replace(&mut options.dns_servers, "dns_servers", settings.dns_servers.as_deref(), address, invalid);
-    replace(&mut options.pools, "pools", settings.pools.as_deref(), pool, invalid);
-    replace(&mut options.routes, "routes", settings.routes.as_deref(), route, invalid);
+    replace_list(&mut options.dns_servers, "dns_servers", settings.dns_servers.as_deref(), address, invalid);
+    replace_list(&mut options.pools, "pools", settings.pools.as_deref(), parse_pool, invalid);
+    replace_list(&mut options.routes, "routes", settings.routes.as_deref(), parse_route, invalid);
     options
 }
 
@@ -96,9 +108,9 @@ pub(super) fn of_subnet(options: &SubnetOptions) -> v1::SubnetSettings {
     v1::SubnetSettings {
         default_route: Some(!options.has_no_gateway),
         dhcp: Some(!options.has_no_dhcp),
-        dns_servers: texts(&options.dns_servers),
-        pools: texts(&options.pools),
-        routes: texts(&options.routes),
+        dns_servers: to_texts(&options.dns_servers),
+        pools: to_texts(&options.pools),
+        routes: to_texts(&options.routes),
     }
 }
 
@@ -109,7 +121,9 @@ pub(super) fn router_options(
     invalid: &mut Invalid,
 ) -> RouterOptions {
     set_opposite(&mut options.is_disabled, settings.enabled);
-    replace(&mut options.routes, "routes", settings.routes.as_deref(), route, invalid);
+    replace_list(&mut options.routes, "routes", settings.routes.as_deref(), parse_route, invalid);
+
+    // An empty name stands for no external network.
     options.external = match settings.external_network.as_deref() {
         None => options.external,
         Some("") => None,
@@ -123,7 +137,7 @@ pub(super) fn of_router(state: &State, options: &RouterOptions) -> v1::RouterSet
     v1::RouterSettings {
         enabled: Some(!options.is_disabled),
         external_network: Some(external.unwrap_or_default()),
-        routes: texts(&options.routes),
+        routes: to_texts(&options.routes),
     }
 }
 
@@ -136,20 +150,26 @@ pub(super) fn port(
     let options = &mut port.options;
     set_opposite(&mut options.is_disabled, settings.enabled);
     set_opposite(&mut options.has_no_port_security, settings.port_security);
-    replace(&mut options.address_pairs, "address_pairs", settings.address_pairs.as_deref(), pair, invalid);
+    replace_list(
+        &mut options.address_pairs,
+        "address_pairs",
+        settings.address_pairs.as_deref(),
+        parse_pair,
+        invalid,
+    );
 
     if let Some(texts) = &settings.fixed_ips {
         options.has_exact_addresses = true;
         port.addresses.clear();
 
+        // Each entry is an address, or else a subnet from which to allocate an address.
         for text in texts {
-            match address(text) {
-                Ok(at) => {
-                    invalid.check(port.addresses.insert(at), "fixed_ips", format!("{at} is named twice"))
-                }
-                Err(_) => {
-                    options.allocate_from.extend(invalid.take("fixed_ips", look.find(Kind::Subnet, text)))
-                }
+            if let Ok(fixed) = address(text) {
+                let is_new = port.addresses.insert(fixed);
+                invalid.check(is_new, "fixed_ips", format!("{fixed} is named twice"));
+            } else {
+                let subnet = invalid.take("fixed_ips", look.find(Kind::Subnet, text));
+                options.allocate_from.extend(subnet);
             }
         }
     }
@@ -158,7 +178,7 @@ pub(super) fn port(
 }
 
 pub(super) fn of_port(port: &Port) -> v1::PortSettings {
-    let pair = |pair: &AddressPair| match pair.mac {
+    let pair_text = |pair: &AddressPair| match pair.mac {
         Some(mac) => format!("{}={}", pair.range, mac_text(mac)),
         None => pair.range.to_string(),
     };
@@ -166,7 +186,7 @@ pub(super) fn of_port(port: &Port) -> v1::PortSettings {
     v1::PortSettings {
         enabled: Some(!port.options.is_disabled),
         port_security: Some(!port.options.has_no_port_security),
-        fixed_ips: texts(&port.addresses),
-        address_pairs: texts(port.options.address_pairs.iter().map(pair)),
+        fixed_ips: to_texts(&port.addresses),
+        address_pairs: to_texts(port.options.address_pairs.iter().map(pair_text)),
     }
 }

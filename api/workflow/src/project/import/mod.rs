@@ -37,6 +37,7 @@ pub use self::data::{TEMPORARY_PREFIX, own_image};
 use super::description::{self, Description, Item};
 use crate::{Error, Exit, Host, Result, problem::found};
 
+/// The label that records which export an object came from, and whether it is complete.
 pub const LABEL: &str = "scp-import";
 /// Suffix of the import label's value while the object is still incomplete.
 pub const INCOMPLETE: &str = "-incomplete";
@@ -93,8 +94,11 @@ impl Files for ProjectImport {
     }
 }
 
+/// Runs the import as an operation, whose result has a limited size.
 pub(crate) async fn run(request: &ProjectImport, host: &dyn Host) -> Result<Imported> {
     let mut differences = request.run(request, host).await?;
+
+    // Keep the first differences that fit. Each takes its JSON string and a comma.
     let mut bytes = 0;
     differences.retain(|difference| {
         bytes += json!(difference).to_string().len() + 1;
@@ -107,7 +111,7 @@ impl ProjectImport {
     /// Executes the steps, and returns the differences.
     pub async fn run(&self, files: &dyn Files, host: &dyn Host) -> Result<Vec<String>> {
         let import = Import::new(self, files, host).await?;
-        import.all().boxed().await?;
+        import.import_all().boxed().await?;
         Ok(import.notes.into_inner().unwrap_or_default())
     }
 
@@ -141,15 +145,18 @@ pub fn is_marked(labels: &BTreeMap<String, String>, mark: &str) -> bool {
     labels.get(LABEL).is_some_and(|value| value.starts_with(mark))
 }
 
+/// One run of an import. The submodules add the steps for each kind of object.
 struct Import<'a> {
     request: &'a ProjectImport,
     files: &'a dyn Files,
     host: &'a dyn Host,
     client: &'a Client,
+    /// The exported project.
     source: &'a Description,
     /// The destination project in this city.
     project: v1::Project,
     mark: &'a str,
+    /// The differences from the export that the steps have found so far.
     notes: Mutex<Vec<String>>,
 }
 
@@ -172,11 +179,14 @@ struct Head<'a> {
 
 impl<'a, T: ResourceKind> From<&'a Resource<T>> for Head<'a> {
     fn from(resource: &'a Resource<T>) -> Self {
-        let id = &resource.id;
-        let name = &resource.name;
-        let labels = &resource.labels;
-        let annotations = resource.annotations.as_ref();
-        Self { collection: T::PATH, id, name, labels, annotations, is_protected: resource.protected }
+        Self {
+            collection: T::PATH,
+            id: &resource.id,
+            name: &resource.name,
+            labels: &resource.labels,
+            annotations: resource.annotations.as_ref(),
+            is_protected: resource.protected,
+        }
     }
 }
 
@@ -192,6 +202,7 @@ impl<T: ResourceKind> ResourceKind for Labelled<T> {
     type Change = Value;
 }
 
+/// Returns a function for `map_err` that names the object whose import failed.
 fn within(kind: &str, name: &str) -> impl FnOnce(Error) -> Error {
     let object = format!("{kind} {name}");
     move |error| Error {
@@ -211,11 +222,14 @@ impl<'a> Import<'a> {
 
     /// Imports all objects. Ports come before databases and shares, which could otherwise take their
     /// addresses. Data comes before the workloads that use it.
-    async fn all(&self) -> Result<()> {
+    async fn import_all(&self) -> Result<()> {
         let source = self.source;
+
+        // Publishing first prevents a failure from deleting what the earlier import's objects may use.
         if self.adds_to_earlier_import().await? {
             self.host.publish().await?;
         }
+
         self.networks().await?;
 
         for share in &source.shares {
@@ -237,14 +251,17 @@ impl<'a> Import<'a> {
         for volume in &source.volumes {
             self.volume(volume).await.map_err(within("volume", &volume.name))?;
         }
+
         self.workloads().await?;
         self.note_openstack_names();
         self.differences().await?;
         self.host.publish().await?;
 
-        let mut outcome = self.roles().await;
+        // Roll out every application even after a failure, and return the first error.
+        let mut outcome = self.import_roles().await;
         for app in &source.apps {
-            outcome = outcome.and(self.roll_out(app).await.map_err(within("app", &app.name)));
+            let rollout = self.roll_out(app).await.map_err(within("app", &app.name));
+            outcome = outcome.and(rollout);
         }
         outcome
     }
@@ -254,33 +271,36 @@ impl<'a> Import<'a> {
     async fn adds_to_earlier_import(&self) -> Result<bool> {
         let vms = description::list_vms(self.client, &self.project.id).await?;
         let volumes = description::list::<v1::Volume>(self.client, &self.project.id).await?;
-        let volumes = volumes
+
+        let plain_volumes = volumes.iter().filter(|volume| volume.spec.share.is_none());
+        let mut objects = vms
             .iter()
-            .filter(|volume| volume.spec.share.is_none())
-            .map(|volume| (&volume.id, &volume.labels));
-        let mut all = vms.iter().map(|vm| (&vm.id, &vm.labels)).chain(volumes);
-        Ok(all.any(|(id, labels)| is_marked(labels, self.mark) && !self.host.has_created(id)))
+            .map(|vm| (&vm.id, &vm.labels))
+            .chain(plain_volumes.map(|volume| (&volume.id, &volume.labels)));
+        Ok(objects.any(|(id, labels)| is_marked(labels, self.mark) && !self.host.has_created(id)))
     }
 
     /// Grants the exported roles with `--grant-roles`, and otherwise only reports the missing ones, because a
     /// user of the same name may be another person in this city.
-    async fn roles(&self) -> Result<()> {
+    async fn import_roles(&self) -> Result<()> {
         let project = &self.project.name;
-        let present =
+        let destination =
             self.attempt("the list of roles", self.client.project_export(&self.project.id).await)?;
-        let present = present.map(|present| present.roles).unwrap_or_default();
+        let current_roles = destination.map(|destination| destination.roles).unwrap_or_default();
+
         for (user, role) in &self.source.roles {
-            if present.get(user) >= Some(role) {
+            // `None` is less than every role.
+            if current_roles.get(user) >= Some(role) {
                 continue;
             }
 
-            let word = format!("{role:?}").to_lowercase();
+            let role_name = format!("{role:?}").to_lowercase();
             if self.request.grant_roles {
                 let granted = self.client.set_grant(user, &self.project.id, *role).await;
-                self.attempt(&format!("the role {word} of {user}"), granted)?;
+                self.attempt(&format!("the role {role_name} of {user}"), granted)?;
             } else {
                 self.note(format!(
-                    "{user} is not {word} of {project} here; --grant-roles grants the exported roles"
+                    "{user} is not {role_name} of {project} here; --grant-roles grants the exported roles"
                 ));
             }
         }
@@ -329,11 +349,11 @@ impl<'a> Import<'a> {
     }
 
     async fn progress_of<T: ResourceKind>(&self, source: &Resource<T>) -> Result<Progress<Resource<T>>> {
-        let there = found(self.client.get_resource::<T>(&source.name, Some(&self.project.id)).await)?;
-        if there.as_ref().is_some_and(|there| !is_marked(&there.labels, self.mark)) {
+        let existing = found(self.client.get_resource::<T>(&source.name, Some(&self.project.id)).await)?;
+        if existing.as_ref().is_some_and(|existing| !is_marked(&existing.labels, self.mark)) {
             return Err(Error::new(Exit::Refused, "name_taken", "the project has another one of this name"));
         }
-        Ok(self.progress(there, |there| &there.labels))
+        Ok(self.progress(existing, |existing| &existing.labels))
     }
 
     fn incomplete_label(&self) -> BTreeMap<String, String> {
@@ -373,8 +393,8 @@ impl<'a> Import<'a> {
             request["id"] = json!(id);
             async move { self.client.create_resource::<Labelled<T>>(&request).await }
         };
-        let made = self.create_with_id(request["id"].as_str(), create).await?;
-        Ok(self.client.get_resource(&made.id, None).await?)
+        let created = self.create_with_id(request["id"].as_str(), create).await?;
+        Ok(self.client.get_resource(&created.id, None).await?)
     }
 
     /// Creates the object if it is missing. Returns `None` if it is already complete.
@@ -385,7 +405,7 @@ impl<'a> Import<'a> {
     ) -> Result<Option<Resource<T>>> {
         match self.progress_of(source).await? {
             Progress::Missing => self.create(source, request).await.map(Some),
-            Progress::Incomplete(made) => Ok(Some(made)),
+            Progress::Incomplete(created) => Ok(Some(created)),
             Progress::Complete => Ok(None),
         }
     }
@@ -393,8 +413,8 @@ impl<'a> Import<'a> {
     /// Creates a resource unless it is already imported. Only for kinds that need no further step after their creation.
     async fn ensure<T: ResourceKind>(&self, source: &Resource<T>, request: &T::Create) -> Result<()> {
         let ensured = async {
-            let Some(made) = self.begin(source, request).await? else { return Ok(()) };
-            self.finish(source.into(), &made.id).await
+            let Some(created) = self.begin(source, request).await? else { return Ok(()) };
+            self.finish(source.into(), &created.id).await
         };
         ensured.await.map_err(within(T::WORD, &source.name))
     }
@@ -402,16 +422,17 @@ impl<'a> Import<'a> {
     /// Sets the attributes common to all kinds on the object `id`, and marks it as complete.
     async fn finish(&self, source: Head<'_>, id: &str) -> Result<()> {
         let client = self.client;
+        // The collection `security-groups` has objects of the kind `security_group`.
         let kind = source.collection.trim_end_matches('s').replace('-', "_");
+
         if let Some(class) = self.source.data_classes.get(source.id) {
             let set = v1::DataClassSet { kind: kind.clone(), name: id.into(), class: Some(class.clone()) };
             let what = format!("the data class of {kind} {}", source.name);
             self.attempt(&what, client.set_data_class(&self.project.id, &set).await)?;
         }
 
-        if let Some(annotations) = source
-            .annotations
-            .filter(|annotations| annotations.description.is_some() || !annotations.metadata.is_empty())
+        if let Some(annotations) = source.annotations
+            && (annotations.description.is_some() || !annotations.metadata.is_empty())
         {
             let metadata =
                 annotations.metadata.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
@@ -423,6 +444,7 @@ impl<'a> Import<'a> {
             client.set_protection(source.collection, id, true).await?;
         }
 
+        // The labels come last, because a later attempt skips an object that has the complete mark.
         let mut labels: v1::LabelsSet =
             source.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
         labels.insert(LABEL.into(), Some(self.mark.into()));

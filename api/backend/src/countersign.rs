@@ -21,7 +21,10 @@ use scp_model::{
 };
 use scp_state::State;
 
-use crate::{CityQuestion, Cluster, ClusterError, Consensus, Consistency, audit::AuditSearch};
+use crate::{
+    CityQuestion, Cluster, ClusterError, Consensus, Consistency,
+    audit::{AuditEntry, AuditSearch},
+};
 
 pub const PATH: &str = "/audit-hash";
 const ANSWER_BYTES_MAX: usize = 4 << 10;
@@ -110,15 +113,16 @@ pub async fn exchange_audit_hashes(
 /// Whether the hash at `point` is definitely absent from the city's audit chain. If damage or a gap in this
 /// server's audit files leaves that uncertain, returns false.
 async fn lacks(cluster: &dyn Consensus, state: &Arc<State>, point: AuditPoint) -> Result<bool, ClusterError> {
-    let found = cluster.search_audit(newest_up_to(point.index, None)).await?;
-    if found.entries.first().is_some_and(|entry| (entry.index, entry.hash) == (point.index, point.hash)) {
+    let is_at_point = |entry: &AuditEntry| entry.index == point.index && entry.hash == point.hash;
+    let unverified = cluster.search_audit(newest_up_to(point.index, None)).await?;
+    if unverified.entries.first().is_some_and(is_at_point) {
         return Ok(false);
     }
 
-    let found = cluster.search_audit(newest_up_to(point.index, Some(state.clone()))).await?;
-    let is_certain = !found.is_incomplete && !found.entries.is_empty();
-    let has_it = found.entries.iter().any(|entry| (entry.index, entry.hash) == (point.index, point.hash));
-    Ok(point.index > state.index || (is_certain && !has_it))
+    let verified = cluster.search_audit(newest_up_to(point.index, Some(state.clone()))).await?;
+    let is_certain = !verified.is_incomplete && !verified.entries.is_empty();
+    let has_point = verified.entries.iter().any(is_at_point);
+    Ok(point.index > state.index || (is_certain && !has_point))
 }
 
 fn newest_up_to(index: u64, verified_by: Option<Arc<State>>) -> AuditSearch {

@@ -40,19 +40,25 @@ impl Call {
             return Ok(found);
         }
 
-        let owners: Vec<Option<ProjectId>> = match (kind.about().is_of_city, within) {
-            (true, _) => vec![None],
-            (false, Some(project)) => vec![Some(project)],
-            (false, None) => self.projects(read).into_iter().map(Some).collect(),
+        let owners: Vec<Option<ProjectId>> = if kind.about().is_of_city {
+            vec![None]
+        } else if within.is_some() {
+            vec![within]
+        } else {
+            self.projects(read).into_iter().map(Some).collect()
         };
 
         let named = owners.iter().filter_map(|owner| self.state.find_resource(kind, *owner, text));
-        let mut found: Vec<&Resource> = named.filter(visible).collect();
-        if found.is_empty() && kind == Kind::FloatingIp {
-            found.extend(floating_at(&self.state, text).map(|(resource, _)| resource).filter(visible));
+        let mut matches: Vec<&Resource> = named.filter(visible).collect();
+        if matches.is_empty()
+            && kind == Kind::FloatingIp
+            && let Some((resource, _)) = floating_at(&self.state, text)
+            && visible(&resource)
+        {
+            matches.push(resource);
         }
 
-        the_only(&found, kind, text)
+        the_only(&matches, kind, text)
     }
 
     /// Finds an alert: that of the given project, or else the city's, or else, if no project is given, any project's.
@@ -101,15 +107,20 @@ pub struct Actions {
 
 /// The permissions for a resource of a project, or of the city.
 pub fn actions(kind: Kind, owner: Option<ProjectId>) -> Actions {
-    match (kind, kind.about().is_of_city) {
+    match kind {
         // Even reading alerts needs the right to manage them, because webhook URLs are secrets.
-        (Kind::Alert, _) if owner.is_some() => {
+        Kind::Alert if owner.is_some() => {
             Actions { read: Action::ResourceManage, manage: Action::ResourceManage }
         }
-        (Kind::Alert, _) => Actions { read: Action::AlertManage, manage: Action::AlertManage },
-        (Kind::Treaty, _) => Actions { read: Action::CityResourceRead, manage: Action::TreatyManage },
-        (_, true) => Actions { read: Action::CityResourceRead, manage: Action::CityResourceManage },
-        (_, false) => Actions { read: Action::ResourceRead, manage: Action::ResourceManage },
+        Kind::Alert => Actions { read: Action::AlertManage, manage: Action::AlertManage },
+        Kind::Treaty => Actions { read: Action::CityResourceRead, manage: Action::TreatyManage },
+        _ => {
+            if kind.about().is_of_city {
+                Actions { read: Action::CityResourceRead, manage: Action::CityResourceManage }
+            } else {
+                Actions { read: Action::ResourceRead, manage: Action::ResourceManage }
+            }
+        }
     }
 }
 

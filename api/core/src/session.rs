@@ -74,7 +74,9 @@ fn toggle_mask(headers: &HeaderMap, token: &str, from: char, to: char) -> Option
     let (payload, signature) = token.split_once(from)?;
     let mask = Sha512::new().chain_update(payload).chain_update(headers.get(BROWSER_KEY)?).finalize();
     let mut signature = BASE64URL_NOPAD.decode(signature.as_bytes()).ok()?;
-    signature.iter_mut().zip(mask).for_each(|(byte, mask)| *byte ^= mask);
+    for (byte, mask_byte) in signature.iter_mut().zip(mask) {
+        *byte ^= mask_byte;
+    }
     Some(format!("{payload}{to}{}", BASE64URL_NOPAD.encode(&signature)))
 }
 
@@ -87,10 +89,17 @@ pub fn masked(headers: &HeaderMap, token: &str) -> Option<String> {
 /// Moves a browser key from the end of the query into its header. Event streams, WebSockets and links cannot set headers.
 pub fn take_browser_key(request: &mut Request) -> Option<()> {
     let (target, key) = request.uri().path_and_query()?.as_str().rsplit_once("browser_key=")?;
-    let mut uri = request.uri().clone().into_parts();
     let key = HeaderValue::from_str(key).ok()?;
-    uri.path_and_query = Some(target.strip_suffix(['?', '&'])?.parse().ok()?);
-    *request.uri_mut() = Uri::from_parts(uri).ok().filter(|uri| uri.path() == request.uri().path())?;
+
+    let mut uri_parts = request.uri().clone().into_parts();
+    uri_parts.path_and_query = Some(target.strip_suffix(['?', '&'])?.parse().ok()?);
+    let uri = Uri::from_parts(uri_parts).ok()?;
+    // A changed path means that the text was part of the path, and not of the query.
+    if uri.path() != request.uri().path() {
+        return None;
+    }
+
+    *request.uri_mut() = uri;
     request.headers_mut().insert(BROWSER_KEY, key);
     Some(())
 }
@@ -139,10 +148,11 @@ pub fn check_origin(parts: &Parts) -> Result<(), Problem> {
     };
 
     let site = parts.headers.get("sec-fetch-site");
-    match has_own_origin && site.is_none_or(|site| site == "same-origin" || site == "none") {
-        true => Ok(()),
-        false => Err(cross_origin("the request does not come from a page of this node's console")),
+    let has_own_site = site.is_none_or(|site| site == "same-origin" || site == "none");
+    if !has_own_origin || !has_own_site {
+        return Err(cross_origin("the request does not come from a page of this node's console"));
     }
+    Ok(())
 }
 
 /// The credential in a request's cookie, if the request may use it.
@@ -219,8 +229,11 @@ pub async fn log_out(server: &Server, actor: Actor, end: EndSession) -> Result<O
 
 /// Refuses the sessions whose logouts were pending when this node stopped, and commits those logouts.
 pub fn resume_logouts(server: &Server) {
-    let entries = server.shared.options.logouts_dir.iter().flat_map(fs::read_dir).flatten().flatten();
-    for path in entries.map(|entry| entry.path()) {
+    let Some(dir) = &server.shared.options.logouts_dir else { return };
+    let Ok(entries) = fs::read_dir(dir) else { return };
+
+    for entry in entries.flatten() {
+        let path = entry.path();
         match read_logout(&path) {
             Ok((actor, end)) => {
                 server.shared.logouts.pending().insert(end.session);
@@ -241,9 +254,8 @@ fn logout_file(server: &Server, end: &EndSession) -> Option<PathBuf> {
 
 /// Writes a pending logout durably.
 async fn store(server: &Server, actor: Actor, end: EndSession) -> io::Result<()> {
-    let Some((dir, path)) = server.shared.options.logouts_dir.clone().zip(logout_file(server, &end)) else {
-        return Ok(());
-    };
+    let Some(dir) = server.shared.options.logouts_dir.clone() else { return Ok(()) };
+    let Some(path) = logout_file(server, &end) else { return Ok(()) };
 
     spawn_blocking(move || {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;

@@ -5,7 +5,7 @@
 //! ```
 //! A scope only removes permissions. A city administrator keeps all of theirs in every token that has a scope.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     ApiTokenId, ProjectId, Timestamp, UserId,
@@ -20,6 +20,9 @@ use super::{
 };
 
 pub(crate) const SCOPED_BYTES: usize = 1 + 1 + 16 + 16;
+/// The bit of the second byte that says whether an API token is present. An id of all zeros cannot mean
+/// "none", because it is a valid id.
+const HAS_API_TOKEN: u8 = 0x80;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenScope {
@@ -53,10 +56,8 @@ impl Scoped {
         };
 
         let mut bytes = [0; SCOPED_BYTES];
-        // The top bit of the second byte says whether an API token is present. An id of all zeros cannot mean
-        // "none", because it is a valid id.
         bytes[0] = self.methods;
-        bytes[1] = kind | u8::from(self.api_token.is_some()) << 7;
+        bytes[1] = if self.api_token.is_some() { kind | HAS_API_TOKEN } else { kind };
         bytes[2..18].copy_from_slice(project.as_bytes());
         bytes[18..].copy_from_slice(self.api_token.unwrap_or_default().0.as_bytes());
         bytes
@@ -65,7 +66,7 @@ impl Scoped {
     /// Accepts only what [`Self::to_bytes`] writes.
     pub(super) fn from_bytes(bytes: [u8; SCOPED_BYTES]) -> Option<Self> {
         let uuid = |at: usize| Uuid::from_bytes(*bytes[at..].first_chunk().expect("16 bytes are left"));
-        let scope = match bytes[1] & 0x7f {
+        let scope = match bytes[1] & !HAS_API_TOKEN {
             0 => TokenScope::None,
             1 => TokenScope::Project(ProjectId(uuid(2))),
             2 => TokenScope::Domain,
@@ -73,7 +74,7 @@ impl Scoped {
             _ => return None,
         };
 
-        let api_token = if bytes[1] & 0x80 != 0 { Some(ApiTokenId(uuid(18))) } else { None };
+        let api_token = if bytes[1] & HAS_API_TOKEN != 0 { Some(ApiTokenId(uuid(18))) } else { None };
         Some(Self { methods: bytes[0], scope, api_token }).filter(|scoped| scoped.to_bytes() == bytes)
     }
 
@@ -90,27 +91,30 @@ impl Scoped {
 
     /// The user's current permissions within the scope. Fails if the user has no role there.
     pub fn identity(self, user: &User, state: &State, now: Timestamp) -> Result<Identity, TokenError> {
-        let token = self.api_token.map(|id| match state.tenancy.api_tokens.get(&id) {
-            Some(token) if token.user != user.id => Err(TokenError::ApiUnknown),
-            Some(token) if token.has_expired(now) => Err(TokenError::ApiExpired),
-            Some(token) if token.is_suspended => Err(TokenError::ApiSuspended),
-            Some(token) => Ok(WithToken { id, limits: token.limits }),
-            None => Err(TokenError::ApiUnknown),
-        });
+        let token = match self.api_token {
+            Some(id) => Some(check_api_token(state, id, user.id, now)?),
+            None => None,
+        };
 
-        let token = token.transpose()?;
-        let (mut city_roles, mut grants) = Default::default();
+        let mut city_roles = BTreeSet::new();
+        let mut grants = BTreeMap::new();
         let has_role = match self.scope {
             TokenScope::None => true,
             TokenScope::Project(project) => {
                 let is_admin = user.city_roles.contains(&CityRole::Admin);
                 let role = user.grants.get(&project);
-                city_roles = is_admin.then_some(CityRole::Admin).into_iter().collect();
-                grants = role.map(|role| (project, *role)).into_iter().collect();
-                let only = token.and_then(|token| token.limits.project);
-                (is_admin || role.is_some() || !self.extra_roles(user.id, state).is_empty())
+                if is_admin {
+                    city_roles.insert(CityRole::Admin);
+                }
+                if let Some(role) = role {
+                    grants.insert(project, *role);
+                }
+
+                let has_any_role = is_admin || role.is_some() || !self.extra_roles(user.id, state).is_empty();
+                let token_project = token.and_then(|token| token.limits.project);
+                has_any_role
                     && state.tenancy.projects.contains_key(&project)
-                    && only.is_none_or(|only| only == project)
+                    && token_project.is_none_or(|limited_to| limited_to == project)
             }
             TokenScope::Domain | TokenScope::System => {
                 city_roles = user.city_roles.clone();
@@ -118,10 +122,31 @@ impl Scoped {
             }
         };
 
-        has_role
-            .then_some(Identity::User { id: user.id, city_roles, grants, token })
-            .ok_or(TokenError::NoRole)
+        if !has_role {
+            return Err(TokenError::NoRole);
+        }
+        Ok(Identity::User { id: user.id, city_roles, grants, token })
     }
+}
+
+/// Checks that the API token belongs to `user` and is still valid, and returns it with its limits.
+fn check_api_token(
+    state: &State,
+    id: ApiTokenId,
+    user: UserId,
+    now: Timestamp,
+) -> Result<WithToken, TokenError> {
+    let token = state.tenancy.api_tokens.get(&id).ok_or(TokenError::ApiUnknown)?;
+    if token.user != user {
+        return Err(TokenError::ApiUnknown);
+    }
+    if token.has_expired(now) {
+        return Err(TokenError::ApiExpired);
+    }
+    if token.is_suspended {
+        return Err(TokenError::ApiSuspended);
+    }
+    Ok(WithToken { id, limits: token.limits })
 }
 
 #[cfg(test)]

@@ -61,8 +61,9 @@ pub fn read_secret(text: &str) -> Result<TotpSecret, String> {
 pub fn step_of(secret: &TotpSecret, code: &str, now: Timestamp) -> Option<u64> {
     let current = now.0 / 1000 / STEP_S;
     let code = code.replace(' ', "");
-    let is_its = |step: &u64| totp_custom::<Sha1>(STEP_S, DIGITS, &secret.0, step * STEP_S) == code.trim();
-    (current.saturating_sub(1)..=current + 1).find(is_its)
+    let yields_code =
+        |step: &u64| totp_custom::<Sha1>(STEP_S, DIGITS, &secret.0, step * STEP_S) == code.trim();
+    (current.saturating_sub(1)..=current + 1).find(yields_code)
 }
 
 /// Size of a recovery code. It has 80 bits, so its hash needs no salt.
@@ -146,10 +147,12 @@ impl Codes {
         };
         allowed.map_err(|wait| too_many("wrong codes for this user", wait))?;
 
-        let mut used = UsedCode::Recovery(recovery_hash(code));
-        if !user.second_factor.accepts(used) {
-            used = self.new_step(cluster, user, secret, code)?;
-        }
+        let as_recovery_code = UsedCode::Recovery(recovery_hash(code));
+        let used = if user.second_factor.accepts(as_recovery_code) {
+            as_recovery_code
+        } else {
+            self.check_totp_code(cluster, user, secret, code)?
+        };
 
         let standing = record(cluster, UseSecondFactor { user: user.id, code: used }, address).await?;
 
@@ -164,7 +167,7 @@ impl Codes {
     }
 
     /// Checks a TOTP code, and returns either its time step or a value that marks it as wrong. Fails if the code was used before.
-    fn new_step(
+    fn check_totp_code(
         &self,
         cluster: &dyn Cluster,
         user: &User,
@@ -185,8 +188,12 @@ impl Codes {
         // Forget old codes. `step` is at most one ahead of the current step, so everything that is dropped
         // has expired.
         *used = used.split_off(&(step.saturating_sub(2), UserId::from_u128(0)));
-        let is_new = user.second_factor.accepts(UsedCode::Step(step)) && used.insert((step, user.id));
-        is_new.then_some(UsedCode::Step(step)).ok_or_else(used_already)
+
+        if !user.second_factor.accepts(UsedCode::Step(step)) {
+            return Err(used_already());
+        }
+        let is_new_here = used.insert((step, user.id));
+        if is_new_here { Ok(UsedCode::Step(step)) } else { Err(used_already()) }
     }
 }
 

@@ -60,6 +60,8 @@ pub(super) fn of_application(state: &State, app: AppRecord<'_>, now: Timestamp) 
         None if is_draining(state) => (Planned::Move, STARTED_WITHIN_MS),
         None => (Planned::Start, STARTED_WITHIN_MS),
     };
+
+    // The limit counts from the latest step of the change.
     let mut steps: Vec<Timestamp> =
         instances().map(|instance| instance.draining_since.unwrap_or(instance.placed_at)).collect();
     steps.push(status.scaled_at);
@@ -74,7 +76,9 @@ pub(super) fn of_application(state: &State, app: AppRecord<'_>, now: Timestamp) 
         let shares = status.newest().into_iter().flat_map(|release| release.template.shares());
         steps.extend(shares.filter_map(|share| last_move(state, share)));
     }
-    Some(pause(reason, steps.into_iter().max()?, limit_ms))
+
+    let latest_step = steps.into_iter().max()?;
+    Some(pause(reason, latest_step, limit_ms))
 }
 
 pub(super) fn of_database(
@@ -94,19 +98,20 @@ pub(super) fn of_database(
     if is_replaying || status.is_restoring {
         return Some(pause(Planned::Restore, status.since.max(resource.created_at), REPLAYED_WITHIN_MS));
     }
+
     let awaits_replica =
         !spec.may_be_alone() && status.primary.is_some() && status.confirmed().next().is_none();
-    let is_complete =
+    let are_members_up =
         status.members.keys().all(|node| state.nodes.get(node).is_some_and(|node| node.is_up()));
     let creation = pause(Planned::Creation, resource.created_at, PREPARED_WITHIN_MS);
-    if now < creation.until && (status.generation == 0 || awaits_replica && is_complete) {
+    if now < creation.until && (status.generation == 0 || (awaits_replica && are_members_up)) {
         return Some(creation);
     }
 
     let takes_writes = state.takes_writes(resource.id);
     if let Some(upgrade) = status.upgrade_in_progress()
         && (upgrade.phase == UpgradePhase::Converting
-            || upgrade.phase == UpgradePhase::Resyncing && !takes_writes)
+            || (upgrade.phase == UpgradePhase::Resyncing && !takes_writes))
     {
         return Some(pause(Planned::Update, upgrade.since, CONVERTED_WITHIN_MS));
     }
@@ -116,10 +121,11 @@ pub(super) fn of_database(
     if phase.is_none() || has_lost_server(state, now) {
         return None;
     }
+
     match status.restarting.and_then(|node| status.members.get(&node)) {
         Some(member) => Some(pause(Planned::Update, member.since, STARTED_WITHIN_MS)),
         None if takes_writes => Some(pause(Planned::Move, status.since, APPLIED_WITHIN_MS)),
-        None => is_complete.then_some(pause(Planned::Move, status.since, SERVED_WITHIN_MS)),
+        None => are_members_up.then_some(pause(Planned::Move, status.since, SERVED_WITHIN_MS)),
     }
 }
 

@@ -95,12 +95,12 @@ fn interrupted() -> Problem {
 }
 
 impl Sessions {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<Key, Session>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Session>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn with<T>(&self, id: &str, headers: &HeaderMap, read: impl FnOnce(&Session) -> T) -> Result<T, Problem> {
-        key(id, headers).and_then(|key| self.all().get(&key).map(read)).ok_or_else(|| {
+        key(id, headers).and_then(|key| self.lock().get(&key).map(read)).ok_or_else(|| {
             Problem::new(Code::NotFound, "this node has no such upload in progress")
                 .remedy("Repeat its first request.")
         })
@@ -129,47 +129,61 @@ impl Sessions {
 
     /// Ends the upload that has been without a client for the longest time.
     pub(super) fn evict(&self) {
-        let mut all = self.all();
-        let idle =
-            all.iter().filter_map(|(key, upload)| Some((upload.status.borrow().interrupted_at?, *key)));
-        if let Some((_, key)) = idle.min() {
-            all.remove(&key);
+        let mut sessions = self.lock();
+        let interruptions = sessions
+            .iter()
+            .filter_map(|(key, session)| Some((session.status.borrow().interrupted_at?, *key)));
+        if let Some((_, key)) = interruptions.min() {
+            sessions.remove(&key);
         }
     }
+}
+
+/// Returns the key and the length of the upload that a request starts, or `None` if it cannot be resumed.
+fn key_and_length(server: &Server, request: &Request) -> Option<(Key, u64)> {
+    let route = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
+    if server.door != Door::Network || !super::is_upload(request.method(), route) {
+        return None;
+    }
+
+    let id = request.headers().get(v1::UPLOAD_ID)?.to_str().ok()?;
+    let key = key(id, request.headers())?;
+    let total_bytes = super::content_length(request).ok()?;
+    Some((key, total_bytes))
 }
 
 /// Middleware for resumable uploads. It wraps the server's `frame`, so that the route keeps its limits, its audit
 /// trail and its permission check across requests.
 pub async fn resumable(State(server): State<Server>, mut request: Request, next: Next) -> Response {
-    let route = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
-    let id = request.headers().get(v1::UPLOAD_ID).and_then(|value| value.to_str().ok());
-    let may_resume = server.door == Door::Network && super::is_upload(request.method(), route);
-    let id = if may_resume { id } else { None };
-    let upload = id.and_then(|id| key(id, request.headers()).zip(super::content_length(&request).ok()));
-    let Some((key, total_bytes)) = upload else { return next.run(request).await };
+    let Some((key, total_bytes)) = key_and_length(&server, &request) else { return next.run(request).await };
 
     let upload = v1::UploadStatus { received_bytes: 0, total_bytes };
     let status = watch::Sender::new(Status { upload, interrupted_at: None });
     let (parts, later) = mpsc::channel(1);
-    let own = status.subscribe();
-    server.shared.resumable.all().insert(key, Session { parts, status: own.clone() });
+    let own_status = status.subscribe();
+    server.shared.resumable.lock().insert(key, Session { parts, status: own_status.clone() });
+
+    // The route reads a body that the relay joins from the parts. The original body is the first part.
     let (output, mut input) = mpsc::channel(1);
     let joined = Body::from_stream(
         stream::poll_fn(move |context| input.poll_recv(context)).map(Ok::<Bytes, Infallible>),
     );
-    let (first, response) = Part::new(0, std::mem::replace(request.body_mut(), joined));
+    let first_body = std::mem::replace(request.body_mut(), joined);
+    let (first, response) = Part::new(0, first_body);
     request.extensions_mut().insert(Resumable);
+
     let relay =
         Relay { status, output: Some(output), part: Some(first), idle: server.shared.options.idle_timeout };
     tokio::spawn(async move {
         relay.run(carrying_codes(next.run(request)), later).await;
         // Remove only our own session: a retry of the first request may have replaced it.
-        if let Entry::Occupied(entry) = server.shared.resumable.all().entry(key)
-            && entry.get().status.same_channel(&own)
+        if let Entry::Occupied(entry) = server.shared.resumable.lock().entry(key)
+            && entry.get().status.same_channel(&own_status)
         {
             entry.remove();
         }
     });
+
     match response.await {
         Ok(response) => response,
         Err(_) => finish(interrupted().into_response(), &key.0.to_string()).await,
@@ -197,7 +211,11 @@ impl Relay {
                 biased;
                 response = &mut route => break response,
                 part = later.recv() => Some(part?),
-                _ = self.forward(), if self.part.is_some() => self.output.as_ref().map(|_| None)?,
+                _ = self.forward(), if self.part.is_some() => {
+                    // The request has broken off. Wait for another only if the route still needs bytes.
+                    self.output.as_ref()?;
+                    None
+                }
             };
             self.status.send_modify(|status| status.interrupted_at = self.part.is_none().then(Instant::now));
         };
@@ -217,13 +235,17 @@ impl Relay {
         {
             let bytes = timeout(self.idle, part.body.next()).await.ok()??.ok()?;
             let v1::UploadStatus { received_bytes, total_bytes } = self.status.borrow().upload;
-            let known = usize::try_from(received_bytes.checked_sub(part.offset)?).unwrap_or(usize::MAX);
+
+            // Requests may overlap, so skip the bytes that the route already has.
+            let repeated = usize::try_from(received_bytes.checked_sub(part.offset)?).unwrap_or(usize::MAX);
             part.offset += bytes.len() as u64;
-            if known < bytes.len() {
-                slot.send(bytes.slice(known..));
+            if repeated < bytes.len() {
+                slot.send(bytes.slice(repeated..));
                 self.status.send_modify(|status| status.upload.received_bytes = part.offset);
             }
-            self.output.take_if(|_| part.offset >= total_bytes);
+            if part.offset >= total_bytes {
+                self.output = None;
+            }
         }
 
         self.output = None;

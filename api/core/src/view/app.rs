@@ -40,23 +40,33 @@ pub fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Option<Stri
     let trouble = unhealthy(app).or_else(|| {
         status.failures.as_ref().map(|failures| texts::instance_did_not_start(&failures.why).into())
     });
-    match (app.spec.power, status.next.zip(status.newest())) {
-        (Power::Stopped, _) if status.instances.values().any(Instance::is_web) => {
-            (v1::AppPhase::Stopping, None)
-        }
-        (Power::Stopped, _) => (v1::AppPhase::Stopped, None),
-        (Power::Running, Some((number, next))) => {
-            let doing = match state.awaited_root(app) {
-                Some(root) => texts::release_waits_for_build(&number, &root),
-                None => scp_workflow::texts::release(&number, &next.phase.word()),
-            };
-            (v1::AppPhase::Deploying, Some(doing.into()))
-        }
-        (Power::Running, None) if status.live.is_none() => (v1::AppPhase::Failed, failed),
-        (Power::Running, None) if healthy == 0 => (v1::AppPhase::Unavailable, trouble),
-        (Power::Running, None) if healthy < usize::from(status.wanted) => (v1::AppPhase::Degraded, trouble),
-        (Power::Running, None) if degraded(app).is_some() => (v1::AppPhase::Degraded, degraded(app)),
-        (Power::Running, None) => (v1::AppPhase::Running, failed),
+
+    if app.spec.power == Power::Stopped {
+        let has_instances = status.instances.values().any(Instance::is_web);
+        let phase = if has_instances { v1::AppPhase::Stopping } else { v1::AppPhase::Stopped };
+        return (phase, None);
+    }
+
+    if let Some(number) = status.next
+        && let Some(next) = status.newest()
+    {
+        let doing = match state.awaited_root(app) {
+            Some(root) => texts::release_waits_for_build(&number, &root),
+            None => scp_workflow::texts::release(&number, &next.phase.word()),
+        };
+        return (v1::AppPhase::Deploying, Some(doing.into()));
+    }
+
+    if status.live.is_none() {
+        (v1::AppPhase::Failed, failed)
+    } else if healthy == 0 {
+        (v1::AppPhase::Unavailable, trouble)
+    } else if healthy < usize::from(status.wanted) {
+        (v1::AppPhase::Degraded, trouble)
+    } else if let Some(why) = degraded(app) {
+        (v1::AppPhase::Degraded, Some(why))
+    } else {
+        (v1::AppPhase::Running, failed)
     }
 }
 

@@ -87,10 +87,9 @@ fn root(path: &str, versions: &[Version], origin: &str) -> Value {
         Some(Service::Identity) => return json!({ "versions": { "values": views } }),
         // Omit `media-types`, which Nova's version list does not have.
         Some(Service::Compute) => {
-            views
-                .iter_mut()
-                .filter_map(Value::as_object_mut)
-                .for_each(|view| drop(view.remove("media-types")));
+            for view in views.iter_mut().filter_map(Value::as_object_mut) {
+                view.remove("media-types");
+            }
         }
         _ => {}
     }

@@ -174,10 +174,10 @@ impl Disks {
     }
 
     fn add(&mut self, os: &Os, mapping: &Mapping) -> Result<()> {
-        let is = |field: &Option<String>, only: &str| {
+        let is_unset_or = |field: &Option<String>, only: &str| {
             field.as_deref().is_none_or(|field| field.is_empty() || field == only)
         };
-        if !is(&mapping.device_type, "disk") || !is(&mapping.disk_bus, "virtio") {
+        if !is_unset_or(&mapping.device_type, "disk") || !is_unset_or(&mapping.disk_bus, "virtio") {
             return Err(Fault::unsupported("A block device other than a virtio disk"));
         }
 
@@ -195,28 +195,26 @@ impl Disks {
             }
 
             let image = image::find(os, mapping.id()?).map_err(invalid)?.id;
-            return match *self.image.get_or_insert(image) == image {
-                true => Ok(()),
-                false => {
-                    Err(Fault::bad_request("Block Device Mapping is Invalid: its image is not imageRef."))
-                }
-            };
+            if self.image.is_some_and(|image_ref| image_ref != image) {
+                return Err(Fault::bad_request(
+                    "Block Device Mapping is Invalid: its image is not imageRef.",
+                ));
+            }
+            self.image = Some(image);
+            return Ok(());
         }
 
         let device = mapping.device(os)?;
-        match mapping.is_boot() {
-            true if self.boot.is_some() => {
-                Err(Fault::bad_request("Only one block device can have boot_index 0."))
-            }
-            true => {
-                self.boot = Some(device);
-                Ok(())
-            }
-            false => {
-                self.others.push(device);
-                Ok(())
-            }
+        if !mapping.is_boot() {
+            self.others.push(device);
+            return Ok(());
         }
+
+        if self.boot.is_some() {
+            return Err(Fault::bad_request("Only one block device can have boot_index 0."));
+        }
+        self.boot = Some(device);
+        Ok(())
     }
 
     pub(super) fn has_existing_volume(&self) -> bool {
@@ -249,6 +247,7 @@ impl Disks {
             volumes.push(VmVolume { volume: id.to_string(), delete_with_vm: device.is_deleted_with_server });
         }
 
-        Ok((self.boot.map(|_| volumes.remove(0)), volumes))
+        let boot_volume = if self.boot.is_some() { Some(volumes.remove(0)) } else { None };
+        Ok((boot_volume, volumes))
     }
 }

@@ -138,10 +138,13 @@ impl NewServer {
         let (min, max) = self.counts()?;
         self.check()?;
 
-        let mut requested = self.availability_zone.filter(|name| !name.is_empty());
-        let any =
-            requested.take_if(|name| name.as_str() == zone::ANY && !zone::has_node(&os.state, zone::ANY));
-        let annotations = described.annotations()?.attribute(zone::REQUESTED, any);
+        // The zone that stands for any is only recorded, unless a node really is in a zone of that name.
+        let requested_zone = self.availability_zone.filter(|name| !name.is_empty());
+        let is_any_zone =
+            requested_zone.as_deref() == Some(zone::ANY) && !zone::has_node(&os.state, zone::ANY);
+        let (placement_zone, recorded_zone) =
+            if is_any_zone { (None, requested_zone) } else { (requested_zone, None) };
+        let annotations = described.annotations()?.attribute(zone::REQUESTED, recorded_zone);
         let flavor = flavors::find(os, &super::reference_id(&self.flavor)).map_err(invalid)?.id;
 
         let key_name = self.key_name.filter(|name| !name.is_empty());
@@ -153,7 +156,7 @@ impl NewServer {
             keypairs: keypair.map(|keypair| keypair.id.to_string()).into_iter().collect(),
             // Python's Base64 encoder inserts line breaks.
             user_data_base64: self.user_data.map(|text| text.split_ascii_whitespace().collect()),
-            zone: requested,
+            zone: placement_zone,
             root_password: self.admin_password.filter(|password| !password.is_empty()),
             keep_partitions: described.keeps_partitions().unwrap_or_default(),
             ..VmCreate::default()
@@ -249,7 +252,8 @@ impl Plan {
     pub(crate) async fn execute(&self, os: &mut Os, mut created: Vec<Subject>) -> Result<()> {
         roll_back(os, unattached(&created)).await;
         let outcome = self.create_rest(os, &mut created).await;
-        roll_back(os, if outcome.is_ok() { unattached(&created) } else { &created }).await;
+        let unwanted = if outcome.is_ok() { unattached(&created) } else { &created };
+        roll_back(os, unwanted).await;
         outcome
     }
 
@@ -290,7 +294,8 @@ async fn roll_back(os: &mut Os, created: &[Subject]) {
         let _ = os.run(V1::delete(format!("/v1/vms/{vm}?purge=true"))).await;
     }
 
-    if created.len() > vms.len() {
+    let has_volumes = created.len() > vms.len();
+    if has_volumes {
         let _ = os
             .wait_at_most(DELETED_WITHIN, |state| !vms.iter().any(|vm| state.compute.vms.contains_key(vm)))
             .await;
@@ -349,7 +354,8 @@ pub(super) async fn create(
         "security_groups": view::group_names(&os.state, &view::ports(&os.state, vm)),
     } }))?;
 
-    let location = HeaderValue::try_from(os.url(&format!("/compute/v2.1/servers/{id}"))).ok();
-    response.headers_mut().extend(location.map(|url| (header::LOCATION, url)));
+    if let Ok(location) = HeaderValue::try_from(os.url(&format!("/compute/v2.1/servers/{id}"))) {
+        response.headers_mut().insert(header::LOCATION, location);
+    }
     Ok(response)
 }

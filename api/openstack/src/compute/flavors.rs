@@ -134,10 +134,12 @@ impl NewFlavor {
         };
         input::check_length("id", &id)?;
 
-        match id.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) && id != "detail" {
-            true => Ok(Some(id)),
-            false => Err(Fault::bad_request("Invalid input for id: use letters, digits, '.', '_' and '-'.")),
+        let has_valid_characters = id.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+        // `detail` is taken by the route that lists flavors.
+        if !has_valid_characters || id == "detail" {
+            return Err(Fault::bad_request("Invalid input for id: use letters, digits, '.', '_' and '-'."));
         }
+        Ok(Some(id))
     }
 }
 
@@ -166,7 +168,9 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
             .annotations(annotations.clone()))
     };
     let id = os.create(NameScope::Flavors, &body.name, request).await?;
-    ok(&json!({ "flavor": detail(&os, find(&os, &chosen.unwrap_or_else(|| id.to_string()))?) }))
+
+    let shown_id = chosen.unwrap_or_else(|| id.to_string());
+    ok(&json!({ "flavor": detail(&os, find(&os, &shown_id)?) }))
 }
 
 pub(super) async fn delete(mut os: Os, Id(id): Id) -> Reply {
@@ -188,8 +192,10 @@ pub(super) async fn extra_spec(os: Os, Ids(id, key): Ids) -> Reply {
 pub(super) async fn set_extra_specs(os: Os, Id(id): Id, body: Envelope) -> Reply {
     find(&os, &id)?;
     os.may(Action::FlavorManage, Scope::City)?;
-    match body.open::<serde_json::Map<String, Value>>("extra_specs")?.is_empty() {
-        true => ok(&json!({ "extra_specs": {} })),
-        false => Err(Fault::unsupported("A flavor with extra specs")),
+
+    let specs: serde_json::Map<String, Value> = body.open("extra_specs")?;
+    if !specs.is_empty() {
+        return Err(Fault::unsupported("A flavor with extra specs"));
     }
+    ok(&json!({ "extra_specs": {} }))
 }

@@ -170,9 +170,10 @@ pub(crate) async fn rotate_backups(os: &mut Os, new: ImageId, kept: usize) -> Re
 
 async fn start(os: &mut Os, vm: &Vm, name: &str, steps: Steps) -> Reply {
     let id = steps.start(os, Subject::Vm(vm.id), name).await?;
-    let location = HeaderValue::try_from(os.url(&format!("/image/v2/images/{id}"))).ok();
     let mut response = empty(StatusCode::ACCEPTED)?;
-    response.headers_mut().extend(location.map(|url| (header::LOCATION, url)));
+    if let Ok(location) = HeaderValue::try_from(os.url(&format!("/image/v2/images/{id}"))) {
+        response.headers_mut().insert(header::LOCATION, location);
+    }
     Ok(response)
 }
 
@@ -193,7 +194,8 @@ fn plan(os: &Os, vm: &Vm, name: &str, mut properties: metadata::Metadata) -> Res
     let mut new = image::NewImage::private(vm.spec.project, annotations);
     let mut copies = Vec::new();
     if os.state.boot_volume_of(vm.id).is_some() {
-        properties.insert(IMAGE_PROPERTY.into(), plan_snapshots(os, vm, &new, &mut copies)?);
+        let mappings = plan_snapshots(os, vm, &new, &mut copies)?;
+        properties.insert(IMAGE_PROPERTY.into(), mappings);
     }
     new.annotations = new.annotations.merge_metadata(properties);
 

@@ -65,7 +65,7 @@ fn quota_set(os: &Os, project: Option<ProjectId>, view: fn(Row) -> Value) -> Val
     Value::Object(rows(os, project).into_iter().map(|(key, row)| (key.to_owned(), view(row))).collect())
 }
 
-fn shown(project: ProjectId, mut set: Value, mut query: Query) -> Reply {
+fn reply_with_set(project: ProjectId, mut set: Value, mut query: Query) -> Reply {
     // Ignore `user_id`: quotas exist only per project, not per user.
     query.take("user_id");
     query.finish()?;
@@ -75,17 +75,17 @@ fn shown(project: ProjectId, mut set: Value, mut query: Query) -> Reply {
 
 pub(super) async fn show(os: Os, Id(id): Id, query: Query) -> Reply {
     let project = os.project_or_own(Some(&id))?;
-    shown(project, quota_set(&os, Some(project), |row| json!(row.limit)), query)
+    reply_with_set(project, quota_set(&os, Some(project), |row| json!(row.limit)), query)
 }
 
 pub(super) async fn detail(os: Os, Id(id): Id, query: Query) -> Reply {
     let project = os.project_or_own(Some(&id))?;
     let view = |row: Row| json!({ "limit": row.limit, "in_use": row.used, "reserved": 0 });
-    shown(project, quota_set(&os, Some(project), view), query)
+    reply_with_set(project, quota_set(&os, Some(project), view), query)
 }
 
 pub(super) async fn defaults(os: Os, Id(id): Id, query: Query) -> Reply {
-    shown(os.project_or_own(Some(&id))?, quota_set(&os, None, |row| json!(row.limit)), query)
+    reply_with_set(os.project_or_own(Some(&id))?, quota_set(&os, None, |row| json!(row.limit)), query)
 }
 
 /// The requests to `/v1` that set these limits.
@@ -159,7 +159,9 @@ pub(super) async fn limits(os: Os, mut query: Query) -> Reply {
         ("injected_file_content_bytes", "maxPersonalitySize", None),
     ] {
         absolute.insert(limit.to_owned(), json!(rows[key].limit));
-        absolute.extend(used.map(|used| (used.to_owned(), json!(rows[key].used))));
+        if let Some(used) = used {
+            absolute.insert(used.to_owned(), json!(rows[key].used));
+        }
     }
 
     ok(&json!({ "limits": { "absolute": absolute, "rate": [] } }))
@@ -190,7 +192,7 @@ pub(super) async fn zone_details(os: Os) -> Reply {
     }
 
     let views = zones.iter().map(
-        |(name, zone)| json!({ "zoneName": name, "zoneState": { "available": zone.0 }, "hosts": zone.1 }),
+        |(name, (is_up, hosts))| json!({ "zoneName": name, "zoneState": { "available": is_up }, "hosts": hosts }),
     );
     ok(&json!({ "availabilityZoneInfo": views.collect::<Vec<_>>() }))
 }

@@ -39,7 +39,7 @@ struct Filter {
     equal: Vec<(&'static str, String)>,
 }
 
-fn pattern(query: &mut Query, key: &str) -> Result<Option<Regex>> {
+fn take_pattern(query: &mut Query, key: &str) -> Result<Option<Regex>> {
     let compile = |text: String| {
         // Also match the text literally: a client that looks a server up by name sends that name, which need
         // not be a valid expression.
@@ -55,12 +55,14 @@ fn pattern(query: &mut Query, key: &str) -> Result<Option<Regex>> {
 impl Filter {
     fn take(os: &Os, query: &mut Query) -> Result<Self> {
         let named = query.take("project_id").or(query.take("tenant_id"));
-        let project = match (query.flag("all_tenants")?.unwrap_or_default(), named) {
-            (true, _) if !os.is_admin() => {
-                return Err(Fault::forbidden("Only administrators list the servers of all projects."));
-            }
-            (true, None) => None,
-            (_, named) => Some(os.project_or_own(named.as_deref())?),
+        let wants_all_projects = query.flag("all_tenants")?.unwrap_or_default();
+        if wants_all_projects && !os.is_admin() {
+            return Err(Fault::forbidden("Only administrators list the servers of all projects."));
+        }
+        let project = if wants_all_projects && named.is_none() {
+            None
+        } else {
+            Some(os.project_or_own(named.as_deref())?)
         };
 
         if query.flag("deleted")? == Some(true) {
@@ -83,9 +85,9 @@ impl Filter {
 
         Ok(Self {
             project,
-            name: pattern(query, "name")?,
-            ipv4: pattern(query, "ip")?,
-            ipv6: pattern(query, "ip6")?,
+            name: take_pattern(query, "name")?,
+            ipv4: take_pattern(query, "ip")?,
+            ipv6: take_pattern(query, "ip6")?,
             statuses: query.take_all("status"),
             changes_since: query
                 .take("changes-since")

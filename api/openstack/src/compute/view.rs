@@ -165,7 +165,7 @@ pub(super) fn group_names<'a>(state: &'a State, ports: &[(&Resource, &Port)]) ->
 }
 
 pub(super) fn addresses<'a>(state: &'a State, ports: &[(&Resource, &Port)], detail: Detail) -> Addresses<'a> {
-    let mut all = Addresses::new();
+    let mut by_network = Addresses::new();
     let is_extended = detail == Detail::Extended;
     for (resource, port) in ports {
         let floating = state.derived.resources.floating_of.get(&resource.id);
@@ -174,7 +174,7 @@ pub(super) fn addresses<'a>(state: &'a State, ports: &[(&Resource, &Port)], deta
         let addresses = fixed.chain(floating.map(|address| (address.into(), "floating")));
 
         let mac = is_extended.then(|| mac_text(port.mac.unwrap_or_default()));
-        let of_network = all.entry(name_of(state, Kind::Network, port.network)).or_default();
+        let of_network = by_network.entry(name_of(state, Kind::Network, port.network)).or_default();
         of_network.extend(addresses.map(|(addr, kind)| Address {
             version: if addr.is_ipv4() { 4 } else { 6 },
             addr,
@@ -183,7 +183,7 @@ pub(super) fn addresses<'a>(state: &'a State, ports: &[(&Resource, &Port)], deta
         }));
     }
 
-    all
+    by_network
 }
 
 /// The volumes that Cinder shows: all but the disk that was created with the VM.
@@ -329,5 +329,6 @@ impl<'a> Viewer<'a> {
 fn host_id(vm: &Vm) -> String {
     let Some(node) = vm.node() else { return String::new() };
     let hash = Sha256::new().chain_update(vm.spec.project.0.as_bytes()).chain_update(node.0.to_be_bytes());
+    // Nova's host ids are SHA-224 hashes, which have 28 bytes.
     data_encoding::HEXLOWER.encode(&hash.finalize()[..28])
 }

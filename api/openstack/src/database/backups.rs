@@ -82,11 +82,13 @@ pub(super) fn restorable(os: &Os, id: &str) -> Result<Backup> {
 
 fn view(os: &Os, backup: &Backup) -> Result<Value> {
     let (instance, database) = super::find(os, &backup.instance.to_string())?;
-    let status = match is_archived(os, backup) {
+    let status = if backup.at < database.restored_at {
         // The archive was lost with the instance's servers, and the instance has returned from a backup target.
-        _ if backup.at < database.restored_at => "FAILED",
-        true => "COMPLETED",
-        false => "BUILDING",
+        "FAILED"
+    } else if is_archived(os, backup) {
+        "COMPLETED"
+    } else {
+        "BUILDING"
     };
 
     Ok(json!({
@@ -171,13 +173,8 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
 
     let backup_after = (incremental != Some(true)).then(|| backup.at.into());
     let keep_moment = (os.state.level >= Level::FIFTH).then(|| backup.at.into());
-    change(
-        &mut os,
-        &text,
-        &v1::DatabaseChange { backup_after, keep_moment, ..Default::default() },
-        annotations,
-    )
-    .await?;
+    let request = v1::DatabaseChange { backup_after, keep_moment, ..Default::default() };
+    change(&mut os, &text, &request, annotations).await?;
 
     // Wait, because MariaDB restores only to whole seconds, and the backup must not contain what the client
     // does next.

@@ -35,7 +35,7 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/instances", get(list).post(create::create))
         .route("/instances/detail", get(list))
         .route("/instances/{id}", get(show).put(update).patch(update).delete(delete))
-        .route("/instances/{id}/action", post(act))
+        .route("/instances/{id}/action", post(run_action))
         .merge(backups::routes())
         .merge(catalog::routes())
         .merge(contents::routes())
@@ -173,10 +173,10 @@ impl Access {
             return Ok(Some(v1::DatabasePublic { external_network: None, allow, requires_tls }));
         }
 
-        match self.allowed_cidrs.is_some_and(|ranges| !ranges.is_empty()) {
-            true => Err(Fault::unsupported("allowed_cidrs for an instance that is not public")),
-            false => Ok(None),
+        if self.allowed_cidrs.is_some_and(|ranges| !ranges.is_empty()) {
+            return Err(Fault::unsupported("allowed_cidrs for an instance that is not public"));
         }
+        Ok(None)
     }
 }
 
@@ -225,7 +225,7 @@ struct Resize {
     volume: Option<Size>,
 }
 
-async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
+async fn run_action(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     find_own(&os, &id)?;
     let mut wanted = v1::DatabaseChange::default();
     let mut annotations = AnnotationChange::default();

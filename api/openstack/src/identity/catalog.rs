@@ -25,6 +25,8 @@ const SERVICES: [(&str, &str, &str); 8] = [
     ("load-balancer", "octavia", "/load-balancer"),
 ];
 
+/// The id of the service at this index of [`SERVICES`]. Its last byte is zero, and numbers the service's
+/// endpoints in their ids.
 fn service_id(at: usize) -> String {
     format!("{:032x}", (at + 1) << 8)
 }
@@ -59,24 +61,30 @@ pub(super) fn of(state: &State, origin: &str, user: UserId, project: Option<Proj
         let endpoints: Vec<_> = endpoints_of(at, &url).collect();
         json!({ "id": service_id(at), "type": kind, "name": name, "endpoints": endpoints })
     });
+    let mut services: Vec<Value> = own.collect();
 
-    let registered = state.entries(EntryKind::Service).filter_map(|(service, entry)| {
-        let Entry::Service(CatalogService { r#type: kind, name, enabled: true, .. }) = entry else { return None };
-        let endpoints = state.entries(EntryKind::Endpoint).filter_map(|(id, entry)| match entry {
-            Entry::Endpoint(endpoint) if endpoint.enabled && endpoint.service_id == service => {
-                let url = expanded(&endpoint.url, user, project)?;
+    for (service, entry) in state.entries(EntryKind::Service) {
+        let Entry::Service(CatalogService { r#type: kind, name, enabled: true, .. }) = entry else {
+            continue;
+        };
+
+        let mut endpoints = Vec::new();
+        for (id, entry) in state.entries(EntryKind::Endpoint) {
+            if let Entry::Endpoint(endpoint) = entry
+                && endpoint.enabled
+                && endpoint.service_id == service
+                && let Some(url) = expanded(&endpoint.url, user, project)
+            {
                 let region = &endpoint.region_id;
-                Some(json!({ "id": id, "interface": endpoint.interface, "region": region, "region_id": region, "url": url }))
+                endpoints.push(json!({ "id": id, "interface": endpoint.interface, "region": region, "region_id": region, "url": url }));
             }
-            _ => None,
-        });
+        }
 
         let name = name.as_deref().unwrap_or_default();
-        let endpoints = endpoints.collect::<Value>();
-        Some(json!({ "id": service, "type": kind, "name": name, "endpoints": endpoints }))
-    });
+        services.push(json!({ "id": service, "type": kind, "name": name, "endpoints": endpoints }));
+    }
 
-    own.chain(registered).collect()
+    Value::Array(services)
 }
 
 pub(super) async fn show(os: Os) -> Reply {

@@ -92,15 +92,17 @@ pub(super) async fn delete(mut os: Os, Ids(user, id): Ids) -> Reply {
 
 /// Chooses a new credential's role: the highest of the requested roles, all of which the caller must have. If
 /// none is requested, uses the caller's current role.
-fn role(os: &Os, requested: &[NamedRole]) -> Result<Option<Role>> {
+fn choose_role(os: &Os, requested: &[NamedRole]) -> Result<Option<Role>> {
     let held: Vec<Role> = Role::effective(&os.identity, Scope::Project(os.project)).collect();
     let mut highest = None;
     for named in requested {
         let is_named =
             |role: &&Role| named.id == Some(role.id()) || named.name.as_deref() == Some(role.name());
-        let role = held.iter().find(is_named);
-        highest =
-            highest.max(Some(*role.ok_or_else(|| Fault::bad_request("The user lacks a requested role."))?));
+        let role = held
+            .iter()
+            .find(is_named)
+            .ok_or_else(|| Fault::bad_request("The user lacks a requested role."))?;
+        highest = highest.max(Some(*role));
     }
 
     Ok(highest.or(held.last().copied()))
@@ -137,7 +139,7 @@ pub(super) async fn create(mut os: Os, Id(user): Id, body: Envelope) -> Reply {
     let request = v1::ApiTokenCreate {
         name: names::free(&os.state, NameScope::ApiTokens(os.user), &body.name).into(),
         project: Some(project.to_string()),
-        role: role(&os, &body.roles.unwrap_or_default())?.map(Role::in_project),
+        role: choose_role(&os, &body.roles.unwrap_or_default())?.map(Role::in_project),
         lifetime_s: expires_at.map(|end| end.0.saturating_sub(os.cluster().now().0) / 1000),
         ..Default::default()
     };
@@ -145,8 +147,8 @@ pub(super) async fn create(mut os: Os, Id(user): Id, body: Envelope) -> Reply {
     let annotations = AnnotationChange::default().display_name(Some(body.name)).description(body.description);
     let request =
         V1::post("/v1/api-tokens", &request).annotations(annotations.attribute(EXPIRES_AT, body.expires_at));
-    let made: v1::ApiTokenCreated = os.fetch(request).await?;
-    let mut view = view(&os, find(&os, &user, &made.id)?);
-    view["secret"] = made.token.into();
+    let issued: v1::ApiTokenCreated = os.fetch(request).await?;
+    let mut view = view(&os, find(&os, &user, &issued.id)?);
+    view["secret"] = issued.token.into();
     created(&json!({ "application_credential": view }))
 }

@@ -243,7 +243,7 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
             let assigned = Role::shown(&os, user, project);
             let roles = Role::ALL
                 .into_iter()
-                .filter(|role| Some(*role) == assigned || is_effective && Some(*role) < assigned);
+                .filter(|role| Some(*role) == assigned || (is_effective && Some(*role) < assigned));
             let user = reference(&os.state, Subject::User(user.id), user.id.0);
             views.extend(roles.map(|role| json!({ "role": role.reference(), "user": user, "scope": scope })));
         }
@@ -260,12 +260,15 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
         }
     }
 
-    views.retain(|view| {
-        let has =
-            |pointer, wanted: &String| view.pointer(pointer).is_some_and(|id| *id == wanted.replace('-', ""));
-        filters.iter().all(|(pointer, wanted)| wanted.iter().all(|wanted| has(pointer, wanted)))
-            && (!only_system || view["scope"].get("system").is_some())
-    });
+    for (pointer, wanted) in filters {
+        let Some(wanted) = wanted else { continue };
+        // Views show ids without hyphens.
+        let wanted = wanted.replace('-', "");
+        views.retain(|view| view.pointer(pointer).is_some_and(|id| *id == wanted));
+    }
+    if only_system {
+        views.retain(|view| view["scope"].get("system").is_some());
+    }
 
     os.list("role_assignments", query, views, &[])
 }

@@ -88,23 +88,24 @@ pub(super) async fn register(os: &mut Os, new: NewImage, pending: Pending) -> Re
 /// claimed it is down or has restarted since.
 pub(super) fn is_abandoned(os: &Os, id: ImageId, node: NodeId, since: Timestamp) -> bool {
     let mut operations = os.state.operations.all();
-    if let Some(own) = operations
-        .find(|operation| operation.may_store(id) && operation.ended_at.is_none_or(|at| since <= at))
-    {
+    let own = operations
+        .find(|operation| operation.may_store(id) && operation.ended_at.is_none_or(|at| since <= at));
+    if let Some(own) = own {
         return own.ended_at.is_some();
     }
 
     let live = os.cluster().live_nodes().remove(&node);
     let uptime_ms = live.and_then(|live| Some(live.uptime_s? * 1000 + live.heard_ms_ago));
-    !os.state.nodes.get(&node).is_some_and(|node| node.is_up())
-        || uptime_ms.is_some_and(|uptime| uptime + UPTIME_SLACK_MS < os.cluster().now().since_ms(since))
+    let has_restarted = |uptime_ms: u64| uptime_ms + UPTIME_SLACK_MS < os.cluster().now().since_ms(since);
+    let is_up = os.state.nodes.get(&node).is_some_and(|node| node.is_up());
+    !is_up || uptime_ms.is_some_and(has_restarted)
 }
 
 pub(super) fn claim(os: &Os) -> Pending {
     Pending::Saving { node: os.cluster().node(), since: os.cluster().now() }
 }
 
-async fn progress(os: &mut Os, id: ImageId, from: Pending, to: Pending) -> Result<()> {
+async fn change_pending(os: &mut Os, id: ImageId, from: Pending, to: Pending) -> Result<()> {
     let changes = vec![ImageChange::Progress { from, to }];
     os.commit(Command::ChangeImage(ChangeImage { id, changes }), None).await
 }
@@ -146,7 +147,7 @@ impl Transfer {
         let Err(fault) = stored.await else { return Ok(()) };
         let why = fault.message.chars().take(MESSAGE_BYTES_MAX / 4).collect();
         let to = if self.hashes.is_some() { Pending::Queued } else { Pending::Failed { why } };
-        if let Err(error) = progress(&mut os, self.id, self.claim.clone(), to).await {
+        if let Err(error) = change_pending(&mut os, self.id, self.claim.clone(), to).await {
             tracing::info!(image = %self.id, %fault, %error, "the failure of an image's transfer is not recorded");
         }
 
@@ -224,9 +225,9 @@ pub(super) async fn upload(mut os: Os, Id(id): Id, headers: HeaderMap, request: 
         }
     };
 
-    let declared = os.state.annotations(Subject::Image(image.id));
-    let declared = declared.attribute(CONTAINER_FORMAT).and(declared.attribute(DISK_FORMAT));
-    let declared = declared.and_then(Declared::named).ok_or_else(|| {
+    let annotations = os.state.annotations(Subject::Image(image.id));
+    let disk_format = annotations.attribute(CONTAINER_FORMAT).and(annotations.attribute(DISK_FORMAT));
+    let declared = disk_format.and_then(Declared::named).ok_or_else(|| {
         Fault::bad_request("Set the image's disk_format and container_format before its data.")
     })?;
 
@@ -258,7 +259,7 @@ pub(super) async fn upload(mut os: Os, Id(id): Id, headers: HeaderMap, request: 
 
     let task = tokio::spawn(async move {
         let _place = place;
-        progress(&mut os, id, before, transfer.claim.clone()).await?;
+        change_pending(&mut os, id, before, transfer.claim.clone()).await?;
         transfer.run(os, Ok(Data { bytes, format })).await
     });
     task.await.map_err(|error| internal(&error.to_string()))??;
@@ -291,8 +292,11 @@ pub(super) async fn download(os: Os, Id(id): Id) -> Reply {
     os.export(Subject::Image(image.id)).await?;
 
     let mut response = os.bytes(image.content.size_bytes, read_image(&os, image).await?);
-    let md5 = image.checksums.as_ref().and_then(|checksums| HeaderValue::try_from(&checksums.md5).ok());
-    response.headers_mut().extend(md5.map(|md5| (header::HeaderName::from_static("content-md5"), md5)));
+    if let Some(checksums) = &image.checksums
+        && let Ok(md5) = HeaderValue::try_from(&checksums.md5)
+    {
+        response.headers_mut().insert(header::HeaderName::from_static("content-md5"), md5);
+    }
     Ok(response)
 }
 

@@ -64,27 +64,37 @@ impl Edit {
                 self.changes.push(ImageChange::MinDiskMib(u64::from(typed::<u32>(key, value)?) << 10))
             }
             "min_ram" => self.changes.push(ImageChange::MinMemoryMib(typed(key, value)?)),
-            HIDDEN => self.attribute(key, Some(typed::<bool>(key, value)?.to_string())),
+            HIDDEN => self.set_attribute(key, Some(typed::<bool>(key, value)?.to_string())),
             VISIBILITY => self.set_visibility(image, typed(key, value)?)?,
             DISK_FORMAT | CONTAINER_FORMAT => self.set_format(os, image, key, typed(key, value)?)?,
             "kernel_id" if !value.is_null() => {
                 return Err(Fault::unsupported("An image with a separate kernel"));
             }
             _ if is_field(key) => return Err(read_only(key)),
-            _ => {
-                let value: Option<String> = typed(key, value)?;
-                let is_firmware = |value: &&String| key == FIRMWARE && is_possible_firmware(os, image, value);
-                value
-                    .iter()
-                    .filter(|value| !is_firmware(value))
-                    .try_for_each(|value| check_property(key, value))?;
-                self.annotations.metadata.insert(key.to_owned(), value);
-            }
+            _ => self.set_property(os, image, key, typed(key, value)?)?,
         }
         Ok(())
     }
 
-    fn attribute(&mut self, key: &str, value: Option<String>) {
+    /// Sets a free-form property, or removes it if `value` is `None`.
+    fn set_property(
+        &mut self,
+        os: &Os,
+        image: Option<&Image>,
+        key: &str,
+        value: Option<String>,
+    ) -> Result<()> {
+        if let Some(value) = &value {
+            let is_firmware = key == FIRMWARE && is_possible_firmware(os, image, value);
+            if !is_firmware {
+                check_property(key, value)?;
+            }
+        }
+        self.annotations.metadata.insert(key.to_owned(), value);
+        Ok(())
+    }
+
+    fn set_attribute(&mut self, key: &str, value: Option<String>) {
         self.annotations.attributes.insert(key.to_owned(), value);
     }
 
@@ -101,7 +111,7 @@ impl Edit {
             let members = image.settings.members.keys();
             self.changes.extend(members.map(|member| ImageChange::Member(*member, None)));
         }
-        self.attribute(VISIBILITY, Some(name));
+        self.set_attribute(VISIBILITY, Some(name));
         Ok(())
     }
 
@@ -123,7 +133,7 @@ impl Edit {
             return Err(Fault::forbidden(format!("The {key} can change only while the image is queued.")));
         }
 
-        self.attribute(key, name);
+        self.set_attribute(key, name);
         Ok(())
     }
 }
@@ -153,7 +163,7 @@ pub(crate) fn check_property(key: &str, value: &str) -> Result<()> {
 pub(super) fn patch(os: &Os, image: &Image, headers: &HeaderMap, body: &[u8]) -> Result<Edit> {
     let media_type =
         headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let read = match media_type.split(';').next().unwrap_or_default().trim() {
+    let parse_step = match media_type.split(';').next().unwrap_or_default().trim() {
         "application/openstack-images-v2.1-json-patch" => named_operation,
         "application/openstack-images-v2.0-json-patch" => keyed_operation,
         _ => {
@@ -174,7 +184,7 @@ pub(super) fn patch(os: &Os, image: &Image, headers: &HeaderMap, body: &[u8]) ->
         let value = step.remove("value");
         let malformed =
             || Fault::bad_request("A patch operation is add, replace or remove, with a path and a value.");
-        let (operation, path) = read(&step).ok_or_else(malformed)?;
+        let (operation, path) = parse_step(&step).ok_or_else(malformed)?;
         let path = path.strip_prefix('/').ok_or_else(malformed)?;
         if let Some(at) = path.strip_prefix("tags/") {
             patch_tags(&mut tags, operation, at, value).ok_or_else(malformed)?;
@@ -186,6 +196,7 @@ pub(super) fn patch(os: &Os, image: &Image, headers: &HeaderMap, body: &[u8]) ->
             return Err(Fault::unsupported(&format!("The path {}", shown(path))));
         }
 
+        // A JSON pointer escapes `/` and `~` like this (RFC 6901).
         let key = path.replace("~1", "/").replace("~0", "~");
         let exists =
             edit.annotations.metadata.get(&key).map_or(before.metadata.contains_key(&key), Option::is_some);

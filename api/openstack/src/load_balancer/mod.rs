@@ -63,16 +63,15 @@ fn find<'a>(os: &'a Os, id: &str) -> Result<Balancer<'a>> {
 /// Finds an Octavia load balancer, which is represented by the first of the platform's load balancers that
 /// make it up.
 fn find_first<'a>(os: &'a Os, id: &str) -> Result<Balancer<'a>> {
-    Some(find(os, id)?)
-        .filter(|balancer| balancer.is_first())
-        .ok_or_else(|| Fault::not_found("Load balancer", id))
+    let balancer = find(os, id)?;
+    if balancer.is_first() { Ok(balancer) } else { Err(Fault::not_found("Load balancer", id)) }
 }
 
 /// The platform's load balancers at a VIP port, the oldest first.
 pub(super) fn at_port(state: &State, port: ResourceId) -> Vec<(&Resource, &LoadBalancer)> {
-    let mut all: Vec<_> = state.balancers_at(port).collect();
-    all.sort_by_key(|(resource, _)| (resource.created_at, resource.id));
-    all
+    let mut balancers: Vec<_> = state.balancers_at(port).collect();
+    balancers.sort_by_key(|(resource, _)| (resource.created_at, resource.id));
+    balancers
 }
 
 fn subnet_at(os: &Os, network: ResourceId, address: IpAddr) -> Option<&Resource> {

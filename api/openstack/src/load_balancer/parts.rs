@@ -52,10 +52,14 @@ impl Part {
 
     /// Builds the annotation change that sets this part's text fields, such as its name, skipping those that are `None`.
     pub(super) fn texts(self, texts: &[(&str, &Option<String>)]) -> Result<AnnotationChange> {
-        texts.iter().try_fold(AnnotationChange::default(), |change, (field, text)| {
-            text.iter().try_for_each(|text| input::check_length(field, text))?;
-            Ok(change.attribute(&self.key(field), (*text).clone()))
-        })
+        let mut change = AnnotationChange::default();
+        for &(field, text) in texts {
+            if let Some(text) = text {
+                input::check_length(field, text)?;
+            }
+            change = change.attribute(&self.key(field), text.clone());
+        }
+        Ok(change)
     }
 }
 
@@ -153,9 +157,12 @@ impl<'a> Balancer<'a> {
     /// Returns the operating status, derived from the phases of the member VMs. Health check results are
     /// ignored here, and appear only in the status of an individual member.
     pub(super) fn operating_status(self) -> &'static str {
+        if !self.has(Part::Listener) {
+            return "OFFLINE";
+        }
+
         let members = self.members();
         match members.iter().filter(|vm| vm.status.phase == VmPhase::Running).count() {
-            _ if !self.has(Part::Listener) => "OFFLINE",
             running if running == members.len() => "ONLINE",
             0 => "ERROR",
             _ => "DEGRADED",

@@ -43,6 +43,18 @@ fn invalid<T>(message: impl Into<String>) -> Result<T> {
     Err(Fault::bad_request(message))
 }
 
+/// An ICMP rule as `/v1` takes it. Neutron passes the type and the code in the fields of the port range.
+fn allow_icmp(kind: Option<i64>, code: Option<i64>) -> Result<String> {
+    match (kind, code) {
+        (Some(kind @ 256..), _) => invalid(format!("Invalid value for ICMP type (port_range_min) {kind}.")),
+        (_, Some(code @ 256..)) => invalid(format!("Invalid value for ICMP code (port_range_max) {code}.")),
+        (None, Some(_)) => invalid("An ICMP code is provided, but ICMP type (port-range-min) is missing."),
+        (None, None) => Ok("icmp".into()),
+        (Some(kind), None) => Ok(format!("icmp:{kind}")),
+        (Some(kind), Some(code)) => Ok(format!("icmp:{kind}/{code}")),
+    }
+}
+
 impl Body {
     fn is_ipv6(&self) -> Result<bool> {
         match given(self.ethertype.as_deref()).map(str::to_ascii_lowercase).as_deref() {
@@ -96,26 +108,16 @@ impl Body {
             _ => invalid("For TCP/UDP protocols, port_range_min must be <= port_range_max."),
         };
 
-        match (self.protocol()?, min, max) {
-            (Protocol::Tcp { .. }, _, _) => ports("tcp"),
-            (Protocol::Udp { .. }, _, _) => ports("udp"),
-            (Protocol::Any, None, None) => Ok("any".into()),
-            (Protocol::Number(number), None, None) => Ok(format!("ip:{number}")),
-            (Protocol::Any | Protocol::Number(_), _, _) => {
+        let has_range = min.is_some() || max.is_some();
+        match self.protocol()? {
+            Protocol::Tcp { .. } => ports("tcp"),
+            Protocol::Udp { .. } => ports("udp"),
+            Protocol::Any | Protocol::Number(_) if has_range => {
                 invalid("A port range needs the protocol TCP or UDP.")
             }
-            (_, Some(kind @ 256..), _) => {
-                invalid(format!("Invalid value for ICMP type (port_range_min) {kind}."))
-            }
-            (_, _, Some(code @ 256..)) => {
-                invalid(format!("Invalid value for ICMP code (port_range_max) {code}."))
-            }
-            (_, None, Some(_)) => {
-                invalid("An ICMP code is provided, but ICMP type (port-range-min) is missing.")
-            }
-            (_, None, None) => Ok("icmp".into()),
-            (_, Some(kind), None) => Ok(format!("icmp:{kind}")),
-            (_, Some(kind), Some(code)) => Ok(format!("icmp:{kind}/{code}")),
+            Protocol::Any => Ok("any".into()),
+            Protocol::Number(number) => Ok(format!("ip:{number}")),
+            Protocol::Icmp | Protocol::IcmpType { .. } => allow_icmp(min, max),
         }
     }
 
@@ -131,15 +133,16 @@ impl Body {
         let prefix = given(self.remote_ip_prefix.as_deref());
         let remote = given(self.remote_group_id.as_deref());
         let is_ipv6 = self.is_ipv6()?;
-        match prefix.map(loose_range) {
-            Some(_) if remote.is_some() => {
+        if let Some(prefix) = prefix {
+            if remote.is_some() {
                 return invalid("Only remote_ip_prefix or remote_group_id may be provided.");
             }
-            Some(None) => return invalid("Invalid input for remote_ip_prefix: it is not in CIDR notation."),
-            Some(Some(range)) if range.is_ipv4() == is_ipv6 => {
+            let Some(range) = loose_range(prefix) else {
+                return invalid("Invalid input for remote_ip_prefix: it is not in CIDR notation.");
+            };
+            if range.is_ipv4() == is_ipv6 {
                 return invalid(format!("Conflicting value ethertype for CIDR {range}."));
             }
-            Some(Some(_)) | None => {}
         }
 
         let allow = self.allow()?;
@@ -291,7 +294,7 @@ impl Collection for Rules {
     }
 
     async fn delete(os: &mut Os, id: &str) -> Result<()> {
-        let group_id = find(os, id)?.1;
+        let (_, group_id) = find(os, id)?;
         stored_group(os, &group_id.to_string()).await?;
         let wanted = id.parse::<ResourceId>().ok();
         os.change(|os| find(os, id).and_then(|_| without(os, group_id, |id, _| Some(id) == wanted))).await

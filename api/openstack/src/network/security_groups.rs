@@ -162,13 +162,15 @@ impl Collection for SecurityGroups {
         let group = group(os, id)?.into_owned();
         may_manage(os, group.project.unwrap_or_default())?;
 
-        match (group.name.as_str() == DEFAULT, common.name.as_deref()) {
-            (true, Some(name)) if name != DEFAULT => {
+        if let Some(name) = common.name.as_deref() {
+            let is_default = group.name.as_str() == DEFAULT;
+            if is_default && name != DEFAULT {
                 let message = "The default security group cannot be renamed.";
                 return Err(Fault::conflict(message).of_type("SecurityGroupCannotUpdateDefault"));
             }
-            (false, Some(name)) if name.eq_ignore_ascii_case(DEFAULT) => return Err(default_exists()),
-            _ => {}
+            if !is_default && name.eq_ignore_ascii_case(DEFAULT) {
+                return Err(default_exists());
+            }
         }
 
         let id = stored_group(os, id).await?;
@@ -196,9 +198,10 @@ impl Collection for SecurityGroups {
                 .await?;
         }
 
-        match os.state.resources.contains_key(&group.key()) {
-            true => os.run(V1::delete(path(Kind::SecurityGroup, group.id))).await,
-            false => Ok(()),
+        // A default group that is not stored yet needs no deletion.
+        if !os.state.resources.contains_key(&group.key()) {
+            return Ok(());
         }
+        os.run(V1::delete(path(Kind::SecurityGroup, group.id))).await
     }
 }

@@ -118,25 +118,25 @@ pub(super) fn external_subnet_id(network: ResourceId) -> ResourceId {
 fn pools_without(range: IpRange, mut excluded: Vec<IpRange>) -> Vec<AddressPool> {
     let hosts = AddressPool::hosts_of(range).filter(|hosts| hosts.first <= hosts.last);
     let hosts = hosts.unwrap_or(AddressPool { first: range.first(), last: range.last() });
-    let place = |address| range.place_of(address).unwrap_or_default();
-    let mut next = place(hosts.first);
-    let end = place(hosts.last) + 1;
-    let mut places = Vec::new();
     excluded.retain(|exclusion| exclusion.overlaps(range));
     excluded.sort();
 
-    for exclusion in
-        excluded.into_iter().map(|exclusion| if exclusion.covers(range) { range } else { exclusion })
-    {
-        places.push(next..place(exclusion.first()).min(end));
-        next = next.max(place(exclusion.last()) + 1);
+    // Collect the gaps between the exclusions, as half-open spans of offsets into the range.
+    let offset = |address| range.place_of(address).unwrap_or_default();
+    let mut next = offset(hosts.first);
+    let end = offset(hosts.last) + 1;
+    let mut gaps = Vec::new();
+    for exclusion in excluded {
+        let exclusion = if exclusion.covers(range) { range } else { exclusion };
+        gaps.push(next..offset(exclusion.first()).min(end));
+        next = next.max(offset(exclusion.last()) + 1);
     }
+    gaps.push(next..end);
 
-    places.push(next..end);
     let pool = |span: std::ops::Range<u128>| {
         Some(AddressPool { first: range.nth(span.start)?, last: range.nth(span.end - 1)? })
     };
-    places.into_iter().filter(|place| !place.is_empty()).filter_map(pool).collect()
+    gaps.into_iter().filter(|gap| !gap.is_empty()).filter_map(pool).collect()
 }
 
 fn attributes(subnet: &Subnet, excluded: Vec<IpRange>) -> Value {
@@ -183,11 +183,13 @@ fn external_views(os: &Os) -> impl Iterator<Item = Value> {
 /// Finds a project's subnet. An external network's subnet cannot be used or changed.
 pub(super) fn own_subnet<'a>(os: &'a Os, id: &str) -> Result<(&'a Resource, &'a Subnet)> {
     os.resource::<Subnet>("Subnet", id).map_err(|missing| {
-        match external_views(os).any(|view| view["id"] == id) {
-            true => Fault::forbidden(
+        let is_external = external_views(os).any(|view| view["id"] == id);
+        if is_external {
+            Fault::forbidden(
                 "The subnet is the range of an external network. See: scpctl external-network list",
-            ),
-            false => missing,
+            )
+        } else {
+            missing
         }
     })
 }

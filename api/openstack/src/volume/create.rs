@@ -68,62 +68,59 @@ fn from_image(os: &Os, image: &Image, annotations: AnnotationChange) -> Start {
     };
     let fields = ["container_format", "disk_format", "min_disk", "min_ram", "size", "checksum"];
     let fields = fields.map(|key| (key, key)).into_iter().chain([("image_id", "id"), ("image_name", "name")]);
-    metadata
-        .extend(fields.filter(|(_, key)| !view[*key].is_null()).map(|(to, key)| (to.to_owned(), text(key))));
+    for (metadata_key, view_key) in fields {
+        if !view[view_key].is_null() {
+            metadata.insert(metadata_key.to_owned(), text(view_key));
+        }
+    }
 
     let mut annotations = annotations.attribute(BOOTABLE, Some("true".into()));
-    annotations
-        .attributes
-        .extend(metadata.into_iter().map(|(key, value)| (format!("{IMAGE_PREFIX}{key}"), Some(value))));
+    for (key, value) in metadata {
+        annotations.attributes.insert(format!("{IMAGE_PREFIX}{key}"), Some(value));
+    }
     Start { image: Some(image.id), size_mib_min: image.disk_mib_min(), annotations, ..Start::default() }
 }
 
-fn start(os: &Os, source: Source, annotations: AnnotationChange) -> Result<Start> {
-    Ok(match source {
-        Source::Blank => Start { annotations, ..Start::default() },
-        Source::Image(id) => from_image(
-            os,
-            image::find(os, &id.to_string()).map_err(|fault| fault.with_status(400))?,
-            annotations,
-        ),
-        Source::Snapshot(id) => {
-            // Check the project too, because an administrator sees the snapshots of all projects.
-            let found =
-                snapshots::find(os, &id.to_string()).ok().filter(|(image, _)| image.project == os.project);
-            let missing = || Fault::not_found("Snapshot", &id.to_string()).with_status(400);
-            let (_, source) = found.ok_or_else(missing)?;
-            let annotations = inherited(&os.state, Subject::Image(id), annotations);
-            let annotations = annotations.attribute(SNAPSHOT, Some(id.to_string()));
-            Start { image: Some(id), size_mib_min: source.size_mib, annotations, ..Start::default() }
+fn from_snapshot(os: &Os, id: ImageId, annotations: AnnotationChange) -> Result<Start> {
+    // Check the project too, because an administrator sees the snapshots of all projects.
+    let found = snapshots::find(os, &id.to_string()).ok().filter(|(image, _)| image.project == os.project);
+    let missing = || Fault::not_found("Snapshot", &id.to_string()).with_status(400);
+    let (_, source) = found.ok_or_else(missing)?;
+    let annotations = inherited(&os.state, Subject::Image(id), annotations);
+    let annotations = annotations.attribute(SNAPSHOT, Some(id.to_string()));
+    Ok(Start { image: Some(id), size_mib_min: source.size_mib, annotations, ..Start::default() })
+}
+
+fn from_volume(os: &Os, id: ResourceId, annotations: AnnotationChange) -> Result<Start> {
+    let (resource, volume) = find(os, &id.to_string())?;
+    must_be(os, resource, volume, &["available", "in-use"])?;
+    if project_of(resource) != os.project {
+        return Err(Fault::unsupported("A clone of another project's volume"));
+    }
+
+    let annotations = inherited(&os.state, Subject::Resource(resource.key()), annotations)
+        .attribute(BOOTABLE, Some(is_bootable(&os.state, resource, volume).to_string()))
+        .attribute(SOURCE_VOLUME, Some(id.to_string()));
+
+    let is_usable = |image: ImageId| {
+        os.state.usable_image(image, os.project).is_ok_and(|image| image.disk_mib_min() <= volume.size_mib)
+    };
+    let is_like_new = is_untouched(os, id) && volume.image.is_none_or(is_usable);
+    let (image, copy_of) = if is_like_new { (volume.image, None) } else { (None, Some(id)) };
+
+    Ok(Start { image, copy_of, size_mib_min: volume.size_mib, replicas: Some(volume.replicas), annotations })
+}
+
+fn from_source(os: &Os, source: Source, annotations: AnnotationChange) -> Result<Start> {
+    match source {
+        Source::Blank => Ok(Start { annotations, ..Start::default() }),
+        Source::Image(id) => {
+            let image = image::find(os, &id.to_string()).map_err(|fault| fault.with_status(400))?;
+            Ok(from_image(os, image, annotations))
         }
-        Source::Volume(id) => {
-            let (resource, volume) = find(os, &id.to_string())?;
-            must_be(os, resource, volume, &["available", "in-use"])?;
-            if project_of(resource) != os.project {
-                return Err(Fault::unsupported("A clone of another project's volume"));
-            }
-
-            let annotations = inherited(&os.state, Subject::Resource(resource.key()), annotations)
-                .attribute(BOOTABLE, Some(is_bootable(&os.state, resource, volume).to_string()))
-                .attribute(SOURCE_VOLUME, Some(id.to_string()));
-
-            let is_usable = |image: ImageId| {
-                os.state
-                    .usable_image(image, os.project)
-                    .is_ok_and(|image| image.disk_mib_min() <= volume.size_mib)
-            };
-            let is_like_new = is_untouched(os, id) && volume.image.is_none_or(is_usable);
-            let (image, copy_of) = if is_like_new { (volume.image, None) } else { (None, Some(id)) };
-
-            Start {
-                image,
-                copy_of,
-                size_mib_min: volume.size_mib,
-                replicas: Some(volume.replicas),
-                annotations,
-            }
-        }
-    })
+        Source::Snapshot(id) => from_snapshot(os, id, annotations),
+        Source::Volume(id) => from_volume(os, id, annotations),
+    }
 }
 
 pub(crate) fn is_untouched(os: &Os, id: ResourceId) -> bool {
@@ -147,7 +144,7 @@ pub(crate) struct VolumePlan {
 /// Plans a new volume. For a clone, also returns the copy that provides its data.
 fn plan(os: &Os, new: NewVolume) -> Result<(VolumePlan, Option<VolumeCopy>)> {
     let Start { image, copy_of, size_mib_min, replicas, annotations } =
-        start(os, new.source, new.annotations)?;
+        from_source(os, new.source, new.annotations)?;
     let least_gib = size_mib_min.div_ceil(1 << 10);
     let size_gib = new.size_gib.unwrap_or(least_gib);
     if size_gib < least_gib.max(1) {
@@ -238,12 +235,11 @@ impl ClonePlan {
         }
 
         let Some(copy) = &self.copy else { return Ok(None) };
-        let is_snapshot = match copy.is_resumed(run) {
-            true => os.state.compute.images.get(&copy.image.id).is_some_and(|image| image.is_in_replicas()),
-            false => {
-                run.is_first_attempt()?;
-                copy.try_snapshot(os).await?
-            }
+        let is_snapshot = if copy.is_resumed(run) {
+            os.state.compute.images.get(&copy.image.id).is_some_and(|image| image.is_in_replicas())
+        } else {
+            run.is_first_attempt()?;
+            copy.try_snapshot(os).await?
         };
 
         let copying =

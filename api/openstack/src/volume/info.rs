@@ -92,7 +92,7 @@ async fn transfers(_: Os) -> Reply {
 }
 
 async fn extensions(_: Os) -> Reply {
-    let all = [
+    let extensions = [
         ("os-availability-zone", "AvailabilityZones", "Lists availability zones."),
         (
             "os-extended-snapshot-attributes",
@@ -106,7 +106,7 @@ async fn extensions(_: Os) -> Reply {
         ("os-vol-tenant-attr", "VolumeTenantAttribute", "Shows a volume's project."),
     ];
 
-    let views = all.map(|(alias, name, description)| {
+    let views = extensions.map(|(alias, name, description)| {
         json!({ "alias": alias, "name": name, "description": description, "links": [], "updated": "2026-01-01T00:00:00+00:00" })
     });
     ok(&json!({ "extensions": views }))
@@ -119,15 +119,22 @@ struct Row {
     in_use: u64,
 }
 
+#[derive(Default)]
+struct InUse {
+    volumes: u64,
+    snapshots: u64,
+    gigabytes: u64,
+}
+
 /// Builds the quota rows. Snapshots share their quota with images, and gigabytes are shared with the disks of
 /// servers and databases.
-fn rows(quota: Quota, volumes: u64, in_use: [u64; 3]) -> [Row; 7] {
+fn rows(quota: Quota, volumes: u64, in_use: &InUse) -> [Row; 7] {
     let limit = |value: u64, shift: u8| if value >= QUOTA_MAX { -1 } else { (value >> shift).cast_signed() };
     let row = |name, limit, in_use| Row { name, limit, in_use };
     [
-        row("volumes", limit(volumes, 0), in_use[0]),
-        row("snapshots", limit(quota.images, 0), in_use[1]),
-        row("gigabytes", limit(quota.disk_mib, 10), in_use[2]),
+        row("volumes", limit(volumes, 0), in_use.volumes),
+        row("snapshots", limit(quota.images, 0), in_use.snapshots),
+        row("gigabytes", limit(quota.disk_mib, 10), in_use.gigabytes),
         row("per_volume_gigabytes", limit(SIZE_MIB_MAX, 10), 0),
         row("backups", 0, 0),
         row("backup_gigabytes", 0, 0),
@@ -144,12 +151,12 @@ fn rows_of(os: &Os, project: ProjectId) -> Result<[Row; 7]> {
         .get(&project)
         .ok_or_else(|| Fault::not_found("Project", &hex(project.0)))?;
 
-    let in_use = [
-        os.state.count_of(project, Kind::Volume),
-        snapshots::all(os).filter(|(image, _)| image.project == project).count() as u64,
-        os.state.usage_of(project).resources.disk_mib.div_ceil(1 << 10),
-    ];
-    Ok(rows(known.quota, os.state.quota_of(project, Kind::Volume), in_use))
+    let in_use = InUse {
+        volumes: os.state.count_of(project, Kind::Volume),
+        snapshots: snapshots::all(os).filter(|(image, _)| image.project == project).count() as u64,
+        gigabytes: os.state.usage_of(project).resources.disk_mib.div_ceil(1 << 10),
+    };
+    Ok(rows(known.quota, os.state.quota_of(project, Kind::Volume), &in_use))
 }
 
 async fn limits(os: Os, mut query: Query) -> Reply {
@@ -182,14 +189,17 @@ async fn show_quota(os: Os, Id(id): Id, mut query: Query) -> Reply {
     let project = os.project_or_own(Some(&id))?;
     let has_usage = query.flag("usage")?.unwrap_or_default();
     query.finish()?;
-    quota_set(project, &rows_of(&os, project)?, |row| match has_usage {
-        true => json!({ "limit": row.limit, "in_use": row.in_use, "reserved": 0 }),
-        false => row.limit.into(),
+    quota_set(project, &rows_of(&os, project)?, |row| {
+        if has_usage {
+            json!({ "limit": row.limit, "in_use": row.in_use, "reserved": 0 })
+        } else {
+            row.limit.into()
+        }
     })
 }
 
 async fn default_quota(os: Os, Id(id): Id) -> Reply {
-    let rows = rows(Quota::default(), Kind::Volume.about().quota, [0; 3]);
+    let rows = rows(Quota::default(), Kind::Volume.about().quota, &InUse::default());
     quota_set(os.project_or_own(Some(&id))?, &rows, |row| row.limit.into())
 }
 

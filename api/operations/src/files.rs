@@ -126,7 +126,9 @@ pub async fn store(
         let cipher = cipher.clone();
         async move {
             chunk.reserve_exact(CHUNK_BYTES as usize - HEADER_BYTES);
-            if (&mut reader).take(DATA_BYTES).read_to_end(&mut chunk).await? == 0 && number > 0 {
+            let read_bytes = (&mut reader).take(DATA_BYTES).read_to_end(&mut chunk).await?;
+            // An empty file still gets its first chunk.
+            if read_bytes == 0 && number > 0 {
                 return Ok(None);
             }
             let tag = cipher.seal_in_place_separate_tag(nonce(number), owner, &mut chunk[HEADER_BYTES..]);
@@ -149,13 +151,21 @@ pub async fn await_replica(call: &Call, id: ImageId) -> Option<()> {
     let start = Instant::now();
     loop {
         let state = call.cluster().read(Consistency::Stale).await.ok()?.state;
-        let file = state.compute.images.get(&id).filter(|image| image.holders().count() < 2)?;
-        state.nodes_up().nth(1)?;
-        let limit = match file.replicas.values().any(|replica| *replica == ReplicaStatus::Assigned) {
-            true => Duration::from_secs(COPY_STARTS_WITHIN_S + file.content.size_bytes / COPY_BYTES_A_SECOND),
-            false => ASSIGNED_WITHIN,
+        let file = state.compute.images.get(&id)?;
+        let has_replica = file.holders().count() >= 2;
+        if has_replica || state.nodes_up().nth(1).is_none() {
+            return None;
+        }
+
+        let is_assigned = file.replicas.values().any(|replica| *replica == ReplicaStatus::Assigned);
+        let limit = if is_assigned {
+            Duration::from_secs(COPY_STARTS_WITHIN_S + file.content.size_bytes / COPY_BYTES_A_SECOND)
+        } else {
+            ASSIGNED_WITHIN
         };
-        limit.checked_sub(start.elapsed())?;
+        if start.elapsed() > limit {
+            return None;
+        }
         sleep(super::runner::DEBOUNCE).await;
     }
 }
@@ -187,8 +197,10 @@ pub async fn read(call: &Call, file: &Image, offset: u64) -> Result<ByteStream, 
                 .open_secret(key_of(Some(file.project)), header.trim_ascii())
                 .map_err(io::Error::other)?;
             let cipher = BASE64.decode(&key).ok().and_then(|key| cipher(&key)).ok_or_else(foreign)?;
-            let end =
-                HEADER_BYTES + cipher.open_in_place(nonce(number), owner, data).map_err(|_| foreign())?.len();
+            let data_bytes = cipher.open_in_place(nonce(number), owner, data).map_err(|_| foreign())?.len();
+
+            // Only the first wanted chunk has bytes before the offset.
+            let end = HEADER_BYTES + data_bytes;
             let start = HEADER_BYTES + offset.saturating_sub(number * DATA_BYTES) as usize;
             Ok(Bytes::from(chunk).slice(start.min(end)..end))
         }

@@ -137,11 +137,20 @@ async fn execute(run: &Run, project: Option<ProjectId>, job: Job, input: Option<
     let jobs = shared.options.jobs.as_ref().ok_or_else(|| failed("this server runs no jobs"))?;
     let connections = jobs.start(share_of(&call, &job).await?).await.map_err(failed)?;
 
-    let (output, stored, outcome) = Default::default();
-    let served = Served { run, project, call, job, database, input, output, stored, outcome };
+    let served = Served {
+        run,
+        project,
+        call,
+        job,
+        database,
+        input,
+        output: OnceLock::new(),
+        stored: OnceLock::new(),
+        outcome: OnceLock::new(),
+    };
     tokio::select! {
         ended = served.serve_all(connections) => ended?,
-        () = served.silence() => return Err(failed(format!("it moved no data for {} hours", SILENCE_MAX.as_secs() / 3600))),
+        () = served.await_silence() => return Err(failed(format!("it moved no data for {} hours", SILENCE_MAX.as_secs() / 3600))),
     }
 
     let outcome = served.outcome.into_inner().ok_or_else(|| failed("it ended without a result"))?;
@@ -167,10 +176,10 @@ async fn share_of(call: &Call, job: &Job) -> Result<Option<ResourceId>> {
     call.may_pass_here(Subject::Resource(found.key()))?;
     call.may_read(Access::Content, Subject::Resource(found.key())).await?;
 
-    call.state
-        .is_share_in_use(found.id)
-        .then_some(Some(found.id))
-        .ok_or_else(|| failed("its volume is no share"))
+    if !call.state.is_share_in_use(found.id) {
+        return Err(failed("its volume is no share"));
+    }
+    Ok(Some(found.id))
 }
 
 impl Served<'_> {
@@ -190,13 +199,15 @@ impl Served<'_> {
         Ok(())
     }
 
-    async fn silence(&self) {
+    /// Returns when the job has moved no data for [`SILENCE_MAX`].
+    async fn await_silence(&self) {
         let mut before = None;
         loop {
             let done = Some(self.run.live.borrow().progress.done_bytes);
-            if std::mem::replace(&mut before, done) == done {
+            if before == done {
                 return;
             }
+            before = done;
             sleep(SILENCE_MAX).await;
         }
     }
@@ -267,11 +278,14 @@ impl Served<'_> {
     async fn store_output(&self, connection: Connection) -> Result<()> {
         let id = self.run.image_id();
         let live = self.run.live.clone();
-        let project = match self.project {
-            Some(project) if !self.job.has_input() && self.output.set(id).is_ok() => Some(project),
-            Some(_) | None => None,
-        };
-        let project = project.ok_or_else(|| failed("it has no output"))?;
+        let no_output = || failed("it has no output");
+        let project = self.project.ok_or_else(no_output)?;
+        if self.job.has_input() {
+            return Err(no_output());
+        }
+        // A job writes at most one file.
+        self.output.set(id).map_err(|_| no_output())?;
+
         let count = move |chunk: &bytes::Bytes| {
             live.send_modify(|live| live.progress.done_bytes += chunk.len() as u64)
         };

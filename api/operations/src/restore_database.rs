@@ -85,10 +85,11 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
     loop {
         run.call.renew(Consistency::Stale).await?;
         let state = &run.call.state;
-        let resource = state.resources.get(&ResourceKey { kind: Kind::Database, id });
-        let known = resource.zip(state.spec_of::<Database>(id)).zip(state.storage.databases.get(&id));
-        let ((resource, spec), status) =
-            known.ok_or_else(|| Problem::not_found("database", &id.to_string()))?;
+        let not_found = || Problem::not_found("database", &id.to_string());
+        let resource =
+            state.resources.get(&ResourceKey { kind: Kind::Database, id }).ok_or_else(not_found)?;
+        let spec = state.spec_of::<Database>(id).ok_or_else(not_found)?;
+        let status = state.storage.databases.get(&id).ok_or_else(not_found)?;
         if status.is_lost() || resource.is_trashed() {
             return Err(not_started(run, resource, "it was deleted, or its restore was abandoned"));
         }
@@ -105,12 +106,10 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
         let obstacle = obstacle(state, id, spec, status).map(String::from);
         let is_building = awaited_runtime.is_some() && build_failure.is_none();
 
-        let has_awaited_log =
+        let awaits_log =
             primary.is_some_and(|primary| primary.message.as_deref() == Some(RESTORE_AWAITS_LOG));
-        if is_building
-            || has_awaited_log
-            || primary.is_some_and(|primary| primary.phase == MemberPhase::Starting)
-        {
+        let is_starting = primary.is_some_and(|primary| primary.phase == MemberPhase::Starting);
+        if is_building || awaits_log || is_starting {
             active_at = Instant::now();
         }
 

@@ -126,23 +126,29 @@ fn cause(call: &Call, operation: &Operation) -> Option<Problem> {
         OperationPhase::Failed(OperationError::Step(json)) => {
             let problem: Problem =
                 open(call.cluster(), operation.work.project(), json).unwrap_or_else(|locked| locked);
-            // The error texts were written for the user who started the operation, who may be allowed to see
-            // more than this caller.
-            match is_own(call, operation) || matches!(call.names(), Names::Told) {
-                // Hide the reason from callers who may not see the data, because it can quote a database row.
-                true if !sees_data(call, operation) => Problem { reason: None, ..problem },
-                true => problem,
-                false => Problem {
-                    detail: problem.title.clone(),
-                    reason: None,
-                    remedy: None,
-                    invalid: Vec::new(),
-                    messages: Vec::new(),
-                    ..problem
-                },
-            }
+            redact(call, operation, problem)
         }
     })
+}
+
+/// Removes the parts of a step's error that the caller may not see.
+fn redact(call: &Call, operation: &Operation, problem: Problem) -> Problem {
+    // The error texts were written for the user who started the operation, who may be allowed to see
+    // more than this caller.
+    let sees_texts = is_own(call, operation) || matches!(call.names(), Names::Told);
+    if !sees_texts {
+        return Problem {
+            detail: problem.title.clone(),
+            reason: None,
+            remedy: None,
+            invalid: Vec::new(),
+            messages: Vec::new(),
+            ..problem
+        };
+    }
+
+    // Hide the reason from callers who may not see the data, because it can quote a database row.
+    if sees_data(call, operation) { problem } else { Problem { reason: None, ..problem } }
 }
 
 pub fn operation(call: &Call, operation: &Operation) -> v1::Operation {
@@ -150,7 +156,12 @@ pub fn operation(call: &Call, operation: &Operation) -> v1::Operation {
     let is_running = operation.phase == OperationPhase::Running;
     let is_here = is_running && operation.runner == call.cluster().node();
     let live = if is_here { call.server.shared.runners.live(operation.id) } else { None };
-    let progress = Some(live.as_ref().map_or(operation.progress, |live| live.progress));
+    let progress = live.as_ref().map_or(operation.progress, |live| live.progress);
+    let has_progress = is_running && progress != Default::default();
+    let progress = has_progress.then(|| v1::OperationProgress {
+        done_bytes: progress.done_bytes,
+        total_bytes: progress.total_bytes.max(progress.done_bytes),
+    });
 
     let stored = || open(call.cluster(), operation.work.project(), &operation.report).unwrap_or_default();
     let mut report: v1::OperationReport = live.as_ref().map_or_else(stored, |live| live.shown_report());
@@ -158,7 +169,9 @@ pub fn operation(call: &Call, operation: &Operation) -> v1::Operation {
         let what = report.waiting_for.take().unwrap_or_default();
         report.waiting_for = Some(terms::sentences(&"cancelled, and ends after this server", &what).into());
     }
-    report.waiting_for.take_if(|_| !is_running);
+    if !is_running {
+        report.waiting_for = None;
+    }
 
     if !sees_data(call, operation) {
         report = v1::OperationReport { waiting_for: report.waiting_for, ..Default::default() };
@@ -193,12 +206,7 @@ pub fn operation(call: &Call, operation: &Operation) -> v1::Operation {
         attempts: operation.attempts,
         may_cancel: operation.may_cancel(),
         report,
-        progress: progress.filter(|progress| is_running && *progress != Default::default()).map(|progress| {
-            v1::OperationProgress {
-                done_bytes: progress.done_bytes,
-                total_bytes: progress.total_bytes.max(progress.done_bytes),
-            }
-        }),
+        progress,
         obstacle: live.and_then(|live| live.obstacle),
         error,
         created,

@@ -66,37 +66,39 @@ pub fn rules(
             }
             Some(text) => vec![Source::Group(invalid.take(field, look.find(Kind::SecurityGroup, text))?)],
         };
-        rules.extend(sources.into_iter().filter_map(|from| Some(Rule { protocol: protocol?, from })));
+        if let Some(protocol) = protocol {
+            rules.extend(sources.into_iter().map(|from| Rule { protocol, from }));
+        }
     }
     Some(rules)
 }
 
+/// Parses one port of a new VM: an existing port, or the settings of a new one.
+fn parse_port(look: &Look<'_>, port: &v1::VmPort, invalid: &mut Invalid) -> Option<NewPort> {
+    if let Some(text) = &port.port {
+        let is_alone = *port == v1::VmPort { port: Some(text.clone()), ..v1::VmPort::default() };
+        invalid.check(is_alone, "ports", "an existing port has its own network, addresses and groups");
+        let id = NewPortId::Existing(invalid.take("ports", look.find(Kind::Port, text))?);
+        return Some(NewPort { id, ..NewPort::default() });
+    }
+
+    let network = port.network.as_deref().map(|text| invalid.take("ports", look.find(Kind::Network, text)));
+    let addresses = addresses("ports", &port.addresses, invalid)?;
+
+    let groups = match &port.security_groups {
+        None => None,
+        Some(names) => Some(groups(look, "ports", names, invalid)?),
+    };
+
+    let chosen = port.id.as_deref().and_then(|text| invalid.take("ports", text.parse()));
+    let id = chosen.map_or(NewPortId::Derived, NewPortId::Chosen);
+    let mac = port.mac.as_deref().and_then(|text| invalid.take("ports", mac(text)));
+    Some(NewPort { network: network.flatten(), addresses, groups, id, mac })
+}
+
 /// How a new VM is connected.
 pub(crate) fn vm_network(look: &Look<'_>, body: &v1::VmCreate, invalid: &mut Invalid) -> Option<VmNetwork> {
-    let ports = body.ports.iter().map(|port| {
-        if let Some(text) = &port.port {
-            let is_alone = *port == v1::VmPort { port: Some(text.clone()), ..v1::VmPort::default() };
-            invalid.check(is_alone, "ports", "an existing port has its own network, addresses and groups");
-            let id = NewPortId::Existing(invalid.take("ports", look.find(Kind::Port, text))?);
-            return Some(NewPort { id, ..NewPort::default() });
-        }
-
-        let network =
-            port.network.as_deref().map(|text| invalid.take("ports", look.find(Kind::Network, text)));
-        let addresses = addresses("ports", &port.addresses, invalid)?;
-
-        let groups = match &port.security_groups {
-            None => None,
-            Some(names) => Some(groups(look, "ports", names, invalid)?),
-        };
-
-        let chosen = port.id.as_deref().and_then(|text| invalid.take("ports", text.parse()));
-        let id = chosen.map_or(NewPortId::Derived, NewPortId::Chosen);
-        let mac = port.mac.as_deref().and_then(|text| invalid.take("ports", mac(text)));
-        Some(NewPort { network: network.flatten(), addresses, groups, id, mac })
-    });
-
-    let ports = ports.collect::<Option<Vec<_>>>()?;
+    let ports = body.ports.iter().map(|port| parse_port(look, port, invalid)).collect::<Option<Vec<_>>>()?;
     let allow = rules(look, "allow", &body.allow, invalid)?;
     let public = match (body.public, body.external_network.as_deref()) {
         (false, None) => None,

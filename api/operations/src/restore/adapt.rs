@@ -95,7 +95,7 @@ impl Adapter<'_> {
 
         used.retain(|used| {
             matches!(used.kind, Kind::Volume | Kind::Database)
-                || used.kind == Kind::Network && self.is_proof()
+                || (used.kind == Kind::Network && self.is_proof())
         });
 
         let Some(shared) = used.into_iter().find(|used| self.id(used.kind, used.id) == used.id) else {
@@ -114,7 +114,9 @@ impl Adapter<'_> {
 
         // Drop the copy's labels unless a whole project is restored, because load balancers and scripts
         // select by label and would pick up the copy.
-        record.labels.retain(|_, _| self.request.is_of_project());
+        if !self.request.is_of_project() {
+            record.labels.clear();
+        }
 
         let name = &record.name;
         let subject = record.subject;
@@ -146,8 +148,12 @@ impl Adapter<'_> {
             SavedSpec::Resource(Spec::Database(database)) => {
                 database.outside = None;
                 database.kept_moments.clear();
-                database.addresses.retain(|_| !self.shares_networks());
-                database.members = if self.is_proof() { 1 } else { database.members };
+                if self.shares_networks() {
+                    database.addresses.clear();
+                }
+                if self.is_proof() {
+                    database.members = 1;
+                }
                 self.say(texts::database_has_users_passwords_inner(&name).period());
                 self.pause_events(name, subject, database);
             }
@@ -227,7 +233,7 @@ impl Adapter<'_> {
     /// a test restore, whose networks have no router.
     fn addresses_of_databases(&self) -> Vec<IpAddr> {
         let state = &self.run.call.state;
-        let mut all = Vec::<IpAddr>::new();
+        let mut reachable = Vec::<IpAddr>::new();
         for resource in state.resources_and_trash_of(Kind::Database) {
             let Spec::Database(Database { addresses, outside, .. }) = &resource.spec else { continue };
             let is_original = resource.project == Some(self.request.project)
@@ -236,13 +242,15 @@ impl Adapter<'_> {
                 });
             if is_original && !self.is_proof() {
                 if self.shares_networks() {
-                    all.extend(addresses.iter().copied());
+                    reachable.extend(addresses.iter().copied());
                 }
-                all.extend(outside.as_ref().and_then(|outside| outside.address).map(IpAddr::V4));
+                if let Some(address) = outside.as_ref().and_then(|outside| outside.address) {
+                    reachable.push(IpAddr::V4(address));
+                }
             }
         }
 
-        all
+        reachable
     }
 
     /// Removes the background workers from a restored copy, because they would run the original's queued jobs again. A Compose
@@ -264,7 +272,7 @@ impl Adapter<'_> {
     fn copy_app(&self, name: &Name, app: &mut App) {
         // Omit the default route if the original application had no host name.
         let omits_default_route =
-            self.is_proof() || app.site.omits_default_route && app.site.routes.is_empty();
+            self.is_proof() || (app.site.omits_default_route && app.site.routes.is_empty());
         app.site = Site { omits_default_route, ..copy_site(&app.site) };
 
         for (job, cron_job) in take(&mut app.cron) {
@@ -412,14 +420,16 @@ impl Adapter<'_> {
                 }
                 control.root = control.root.map(|id| self.id(Kind::Volume, id));
                 control.devices.retain(|device| self.ids.contains_key(&Subject::Resource(*device)));
-                control.devices.iter_mut().for_each(|device| device.id = self.id(device.kind, device.id));
+                for device in &mut control.devices {
+                    device.id = self.id(device.kind, device.id);
+                }
             }
             SavedSpec::Resource(spec) => self.replace_ids_in(spec),
         }
 
         // Give the rules new ids too, because OpenStack's API finds a rule by its id alone.
-        if let (SavedSpec::Resource(Spec::SecurityGroup(group)), true) =
-            (&mut record.spec, record.subject != saved)
+        if record.subject != saved
+            && let SavedSpec::Resource(Spec::SecurityGroup(group)) = &mut record.spec
         {
             let other = |id: ResourceId| ResourceId(derived(id.0, &[self.operation.0.as_bytes().as_slice()]));
             group.rules_by_id =
@@ -453,7 +463,9 @@ impl Adapter<'_> {
             }
             Spec::Volume(volume) => {
                 volume.image = volume.image.map(|id| self.image(id));
-                volume.share.iter_mut().for_each(|share| share.network = share.network.map(network));
+                if let Some(share) = &mut volume.share {
+                    share.network = share.network.map(network);
+                }
             }
             Spec::Database(database) => database.network = database.network.map(network),
             Spec::App(app) => {
@@ -462,15 +474,15 @@ impl Adapter<'_> {
 
                 let template = &mut app.template;
                 template.package = self.image(template.package);
-                template
-                    .databases
-                    .values_mut()
-                    .for_each(|database| database.database = self.id(Kind::Database, database.database));
-                template.mounts.iter_mut().for_each(|mount| mount.share = self.id(Kind::Volume, mount.share));
-                template
-                    .persistence
-                    .iter_mut()
-                    .for_each(|persistence| persistence.share = self.id(Kind::Volume, persistence.share));
+                for binding in template.databases.values_mut() {
+                    binding.database = self.id(Kind::Database, binding.database);
+                }
+                for mount in &mut template.mounts {
+                    mount.share = self.id(Kind::Volume, mount.share);
+                }
+                if let Some(persistence) = &mut template.persistence {
+                    persistence.share = self.id(Kind::Volume, persistence.share);
+                }
             }
             Spec::LoadBalancer(balancer) => {
                 balancer.members = balancer.members.iter().map(|id| self.vm(*id)).collect();
@@ -480,8 +492,8 @@ impl Adapter<'_> {
                 }
             }
             Spec::IscsiExport(export) => {
-                (export.volume, export.network) =
-                    (self.id(Kind::Volume, export.volume), export.network.map(network))
+                export.volume = self.id(Kind::Volume, export.volume);
+                export.network = export.network.map(network);
             }
             Spec::ExternalNetwork(_)
             | Spec::Network(_)
@@ -503,6 +515,8 @@ impl Adapter<'_> {
 
         group.rules =
             group.rules.iter().map(|rule| Rule { from: peer(rule.from), protocol: rule.protocol }).collect();
-        group.rules_by_id.values_mut().for_each(|rule| rule.peer = rule.peer.map(peer));
+        for rule in group.rules_by_id.values_mut() {
+            rule.peer = rule.peer.map(peer);
+        }
     }
 }

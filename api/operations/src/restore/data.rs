@@ -207,7 +207,7 @@ impl VolumeFill<'_> {
 
     async fn complete(&self, run: &mut Run) -> Result<(), Problem> {
         let mut furthest = 0;
-        let mut heads = 0;
+        let mut tries_without_progress = 0;
         loop {
             renew(run).await?;
             run.call.find_resource(Kind::Volume, &self.id.to_string(), None)?;
@@ -216,14 +216,18 @@ impl VolumeFill<'_> {
             }
 
             let cursor = run.call.state.fill_of(self.id).map_or(0, |fill| fill.cursor);
-            (furthest, heads) = if cursor > furthest { (cursor, 1) } else { (furthest, heads + 1) };
+            if cursor > furthest {
+                furthest = cursor;
+                tries_without_progress = 0;
+            }
+            tries_without_progress += 1;
 
             if cursor == 0 {
                 check_space(&run.call, self.id, self.size)?;
             }
 
             match self.write(run).await {
-                Err(problem) if problem.code == Code::Stale.text() && heads < HEADS_MAX => {}
+                Err(problem) if problem.code == Code::Stale.text() && tries_without_progress < HEADS_MAX => {}
                 outcome => outcome?,
             }
         }
@@ -261,8 +265,9 @@ impl VolumeFill<'_> {
         let deadline = Instant::now() + HEAD_WITHIN;
         loop {
             let name = &run.call.find_resource(Kind::Volume, &id.to_string(), None)?.name;
-            if let Some((head, fill)) =
-                run.call.state.storage.volumes.get(&id).and_then(|volume| volume.head.zip(volume.fill))
+            if let Some(volume) = run.call.state.storage.volumes.get(&id)
+                && let Some(head) = volume.head
+                && let Some(fill) = volume.fill
             {
                 return Ok((head.epoch, fill.cursor));
             }

@@ -86,13 +86,8 @@ impl Fills {
         lost.retain(|part| state.restorer_of(*part).is_none_or(|restorer| restorer.id == operation));
 
         // Include every recreated VM, because its firmware state must be restored even if its disks still exist.
-        lost.extend(
-            selection
-                .new
-                .iter()
-                .map(|record| record.subject)
-                .filter(|subject| matches!(subject, Subject::Vm(_))),
-        );
+        let recreated = selection.new.iter().map(|record| record.subject);
+        lost.extend(recreated.filter(|subject| matches!(subject, Subject::Vm(_))));
         lost.sort();
         lost.dedup();
 
@@ -137,12 +132,12 @@ impl Fills {
 
     /// The earliest and the latest point in time to which data is restored.
     pub fn instants(&self) -> Option<(Timestamp, Timestamp)> {
-        let all = self.0.iter().filter_map(|fill| match fill.destination {
+        let instants = self.0.iter().filter_map(|fill| match fill.destination {
             Destination::Volume { .. } => Some(fill.source.entry.backup.at),
             Destination::Database(_, at) => Some(at),
             Destination::Firmware(_) | Destination::Image(_) => None,
         });
-        all.clone().min().zip(all.max())
+        instants.clone().min().zip(instants.max())
     }
 
     /// Writes the data, and returns the objects that received it.
@@ -256,11 +251,14 @@ fn check_total(rehearsal: &Call, fills: &[Fill]) -> Result<(), Problem> {
     });
 
     let data_mib = fills.iter().map(|fill| fill.data_bytes).sum::<u64>().div_ceil(1 << 20);
-    let totals =
-        [(sizes.sum::<u64>(), unreserved), (data_mib, measured.sum::<Option<u64>>().unwrap_or(u64::MAX))];
-    let Some((needs, free)) = totals.into_iter().find(|(needs, free)| fills.len() > 1 && needs > free) else {
+    let size_mib: u64 = sizes.sum();
+    // The measured space sets no limit unless every server has reported it.
+    let measured_mib = measured.sum::<Option<u64>>().unwrap_or(u64::MAX);
+
+    let (needs, free) = if size_mib > unreserved { (size_mib, unreserved) } else { (data_mib, measured_mib) };
+    if fills.len() <= 1 || needs <= free {
         return Ok(());
-    };
+    }
 
     let why = texts::restore_needs_mib_disk_all(&needs, &free);
     Err(Problem::new(Code::NoRoom, why).remedy(texts::free_space_or_add_disk().colon(&"scpctl storage list")))

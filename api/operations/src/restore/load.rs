@@ -71,9 +71,9 @@ async fn newest_record(
     request: &Request,
     subject: Subject,
 ) -> Option<SavedRecord> {
-    let mut all = entries(state, request);
-    all.retain(|entry| entry.backup.objects().any(|object| object.subject == subject));
-    let newest = all.into_iter().max_by_key(|entry| entry.backup.at)?;
+    let mut backups = entries(state, request);
+    backups.retain(|entry| entry.backup.objects().any(|object| object.subject == subject));
+    let newest = backups.into_iter().max_by_key(|entry| entry.backup.at)?;
     let source = repository.open(&newest).await.ok()?;
     settings(&source).await.ok()?.objects.into_iter().find(|object| object.subject == subject)
 }
@@ -98,36 +98,43 @@ impl Loaded {
             }
         }
 
-        // Use the project's latest known settings, so that restoring an older backup does not bring back
-        // revoked roles or weaker rules.
-        let owner = Subject::Project(request.project);
-        let mut project = state.saved_project(request.project);
-        if project.is_none() {
-            let newest =
-                call.made(entries(state, request).into_iter().max_by_key(|entry| entry.backup.at))?;
-            let objects = settings(&loaded.repository.open(&newest).await?).await?.objects;
-            project = objects.into_iter().find(|object| object.subject == owner);
-
-            let last = state
-                .backups
-                .of_project(request.project)
-                .find_map(|(_, repository)| repository.status.deleted_project.as_deref());
-            if let Some(SavedRecord { spec: SavedSpec::Project(saved), .. }) = &mut project {
-                if let Some(last) = last {
-                    saved.roles = last.roles.clone();
-                    saved.approvers = None;
-                    saved.rules = last.rules.clone();
-                }
-                if let Some(approvers) = state.tenancy.approvers.get(&Some(request.project)) {
-                    saved.approvers = Some(approvers.clone());
-                }
-            }
+        if let Some(project) = loaded.latest_project(call, request).await? {
+            loaded.records.insert(Subject::Project(request.project), project);
         }
-
-        loaded.records.extend(project.map(|project| (owner, project)));
         loaded.restrict_sites(state, request).await;
         loaded.restrict_data(state, request).await;
         Ok(loaded)
+    }
+
+    /// Returns the project's latest known settings, so that restoring an older backup does not bring back
+    /// revoked roles or weaker rules.
+    async fn latest_project(&self, call: &Call, request: &Request) -> Result<Option<SavedRecord>, Problem> {
+        let state = &*call.state;
+        if let Some(current) = state.saved_project(request.project) {
+            return Ok(Some(current));
+        }
+
+        let newest = call.made(entries(state, request).into_iter().max_by_key(|entry| entry.backup.at))?;
+        let objects = settings(&self.repository.open(&newest).await?).await?.objects;
+        let mut project =
+            objects.into_iter().find(|object| object.subject == Subject::Project(request.project));
+
+        let at_deletion = state
+            .backups
+            .of_project(request.project)
+            .find_map(|(_, repository)| repository.status.deleted_project.as_deref());
+        if let Some(SavedRecord { spec: SavedSpec::Project(saved), .. }) = &mut project {
+            if let Some(at_deletion) = at_deletion {
+                saved.roles = at_deletion.roles.clone();
+                saved.approvers = None;
+                saved.rules = at_deletion.rules.clone();
+            }
+            if let Some(approvers) = state.tenancy.approvers.get(&Some(request.project)) {
+                saved.approvers = Some(approvers.clone());
+            }
+        }
+
+        Ok(project)
     }
 
     /// Applies the original site's last known staff-only rule to the restored site, even if the backup
@@ -196,15 +203,11 @@ impl Loaded {
                 .iter()
                 .find(|source| source.entry.backup.objects().any(|object| object.subject == subject));
             let lacks_source = is_of_service && record.is_service() && !self.sources.contains_key(&subject);
-            let source = if lacks_source { source } else { None };
-            match source {
-                Some(source) => {
-                    self.sources.insert(subject, (source.clone(), point.at.min(source.entry.backup.at)));
-                    self.records.insert(subject, record);
-                }
-                None => {
-                    self.records.entry(subject).or_insert(record);
-                }
+            if lacks_source && let Some(source) = source {
+                self.sources.insert(subject, (source.clone(), point.at.min(source.entry.backup.at)));
+                self.records.insert(subject, record);
+            } else {
+                self.records.entry(subject).or_insert(record);
             }
         }
 
@@ -219,8 +222,8 @@ impl Loaded {
         digest: Digest,
     ) -> Result<Option<Source>, Problem> {
         let Some(history) = state.backup_history(&request.repository()) else { return Ok(None) };
-        let all = history.entries(Subject::Project(request.project)).iter().copied();
-        let best = all
+        let backups = history.entries(Subject::Project(request.project)).iter().copied();
+        let best = backups
             .filter(|entry| entry.backup.images.contains(&digest))
             .max_by_key(|entry| !history.repository.is_broken(&entry.snapshot));
         let Some(entry) = best else { return Ok(None) };

@@ -77,35 +77,36 @@ fn next_number(app: AppRecord<'_>) -> u64 {
 }
 
 impl Plan {
+    /// Plans a rollback to the newest snapshot of the release `wanted`, or to that of the latest push.
+    fn from_snapshot(state: &State, app: AppRecord<'_>, wanted: Option<u64>) -> Option<Self> {
+        let id = app.resource.id;
+        let share = app.spec.template.persistence.as_ref()?.share;
+        let status = state.storage.volumes.get(&share)?;
+        let (snapshot, release, pushed) = status.snapshots.iter().rev().find_map(|snapshot| {
+            let SnapshotOwner::Release { app, live, next } = snapshot.owner else { return None };
+            (app == id && wanted.is_none_or(|wanted| wanted == live)).then_some((snapshot, live, next))
+        })?;
+
+        // If no release was requested, the snapshot must be from the latest push. A push takes no snapshot when the
+        // volume is at its snapshot limit, and the rollback must not fall back to an earlier push's data.
+        let package = |number: u64| app.status.releases.get(&number).map(|release| release.template.package);
+        if wanted.is_none() && ![release, pushed].map(package).contains(&package(app.status.live?)) {
+            return None;
+        }
+
+        let bindings = app.status.releases.get(&release)?.template.databases.values();
+        let databases = bindings.map(|binding| (binding.database, ResourceId(Uuid::now_v7()))).collect();
+        let live = app.status.live?;
+        let next = next_number(app);
+        let at = snapshot.at;
+        let plan = Self { app: id, share, snapshot: snapshot.id, at, release, live, next, databases };
+        (!state.snapshot_sources(status, snapshot).is_empty()).then_some(plan)
+    }
+
     pub fn new(state: &State, app: AppRecord<'_>, wanted: Option<u64>) -> Result<Self, Problem> {
         let id = app.resource.id;
         let name = &app.resource.name;
-        let find = || {
-            let share = app.spec.template.persistence.as_ref()?.share;
-            let status = state.storage.volumes.get(&share)?;
-            let (snapshot, release, pushed) = status.snapshots.iter().rev().find_map(|snapshot| {
-                let SnapshotOwner::Release { app, live, next } = snapshot.owner else { return None };
-                (app == id && wanted.is_none_or(|wanted| wanted == live)).then_some((snapshot, live, next))
-            })?;
-
-            // If no release was requested, the snapshot must be from the latest push. A push takes no snapshot when the
-            // volume is at its snapshot limit, and the rollback must not fall back to an earlier push's data.
-            let package =
-                |number: u64| app.status.releases.get(&number).map(|release| release.template.package);
-            if wanted.is_none() && ![release, pushed].map(package).contains(&package(app.status.live?)) {
-                return None;
-            }
-
-            let bindings = app.status.releases.get(&release)?.template.databases.values();
-            let databases = bindings.map(|binding| (binding.database, ResourceId(Uuid::now_v7()))).collect();
-            let live = app.status.live?;
-            let next = next_number(app);
-            let at = snapshot.at;
-            let plan = Self { app: id, share, snapshot: snapshot.id, at, release, live, next, databases };
-            (!state.snapshot_sources(status, snapshot).is_empty()).then_some(plan)
-        };
-
-        let plan = find().ok_or_else(|| {
+        let plan = Self::from_snapshot(state, app, wanted).ok_or_else(|| {
             wrong_state(name, texts::app_has_no_snapshot_release(name))
                 .reason(texts::persistent_application_keeps_snapshots_from())
                 .remedy(texts::restore_backup_instead().colon(&"scpctl backup list"))
@@ -199,14 +200,8 @@ impl Plan {
             }
 
             let host = Runner::new(run, work)?;
-            host.extend_wait(
-                WAIT_S
-                    + run
-                        .call
-                        .state
-                        .spec_of::<Database>(id)
-                        .map_or(0, |database| database.resources.disk_mib),
-            );
+            let database = run.call.state.spec_of::<Database>(id);
+            host.extend_wait(WAIT_S + database.map_or(0, |database| database.resources.disk_mib));
             scp_workflow::wait::database(&host, host.client().await?, &id.to_string()).await?;
         }
         renew(run).await
@@ -336,13 +331,8 @@ impl Plan {
         begun?;
 
         let is_reverted = move |state: &State| !state.is_reverting(share);
-        wait(
-            run,
-            WAIT_S + volume.size_mib,
-            &is_reverted,
-            refused(name, "is stopped, and the revert of its share does not end"),
-        )
-        .await
+        let overdue = refused(name, "is stopped, and the revert of its share does not end");
+        wait(run, WAIT_S + volume.size_mib, &is_reverted, overdue).await
     }
 }
 

@@ -47,7 +47,8 @@ fn parse(body: &Value, parser: &mut Parser<'_>) -> Result<(), ParseError> {
 /// Parses a body in which integers are written like `1.0`, as some languages write all numbers.
 pub(super) fn parses_with_whole_numbers(body: &Value, parser: &mut Parser<'_>) -> bool {
     let mut body = body.clone();
-    make_whole(&mut body) && parse(&body, parser).is_ok()
+    let has_changed = make_whole(&mut body);
+    has_changed && parse(&body, parser).is_ok()
 }
 
 /// Converts integral floats to integers, and returns whether any was changed.
@@ -58,14 +59,22 @@ fn make_whole(value: &mut Value) -> bool {
         Value::Number(number) if number.is_f64() => {
             let whole =
                 number.as_f64().filter(|number| number.fract() == 0.0 && (0.0..EXACT_MAX).contains(number));
-            whole.inspect(|whole| *value = json!(*whole as u64)).is_some()
+            let Some(whole) = whole else { return false };
+            *value = json!(whole as u64);
+            true
         }
-        Value::Array(items) => items.iter_mut().fold(false, |changed, item| make_whole(item) | changed),
-        Value::Object(fields) => {
-            fields.values_mut().fold(false, |changed, field| make_whole(field) | changed)
-        }
+        Value::Array(items) => make_each_whole(items.iter_mut()),
+        Value::Object(fields) => make_each_whole(fields.values_mut()),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => false,
     }
+}
+
+fn make_each_whole<'a>(values: impl Iterator<Item = &'a mut Value>) -> bool {
+    let mut has_changed = false;
+    for value in values {
+        has_changed |= make_whole(value);
+    }
+    has_changed
 }
 
 struct Fault {
@@ -75,7 +84,7 @@ struct Fault {
 }
 
 /// Parses the body, and returns the first error.
-fn first(body: &Value, parser: &mut Parser<'_>) -> Option<Fault> {
+fn first_fault(body: &Value, parser: &mut Parser<'_>) -> Option<Fault> {
     let error = parse(body, parser).err()?;
     let mut place: Vec<String> = error
         .path()
@@ -92,8 +101,10 @@ fn first(body: &Value, parser: &mut Parser<'_>) -> Option<Fault> {
         message if message == "expected value" => why_no_enum(body, &place).unwrap_or(message),
         message => message,
     };
-    if message.starts_with("missing field") {
-        place.extend(quoted(&message));
+    if message.starts_with("missing field")
+        && let Some(field) = quoted(&message)
+    {
+        place.push(field);
     }
 
     Some(Fault { place, message })
@@ -126,22 +137,22 @@ fn quoted(message: &str) -> Option<String> {
 /// All faults of a body.
 pub(super) fn all(mut body: Value, parser: &mut Parser<'_>) -> Vec<InvalidField> {
     make_whole(&mut body);
-    let mut found: Vec<InvalidField> = Vec::new();
-    while let Some(fault) = first(&body, parser)
-        && found.len() < FAULTS_MAX
+    let mut faults: Vec<InvalidField> = Vec::new();
+    while let Some(fault) = first_fault(&body, parser)
+        && faults.len() < FAULTS_MAX
     {
         let field = shown(&fault.place);
-        if found.iter().any(|known| known.field == field) {
+        if faults.iter().any(|known| known.field == field) {
             break;
         }
-        found.push(InvalidField { field, why: in_plain_words(&fault.message), ..InvalidField::default() });
+        faults.push(InvalidField { field, why: in_plain_words(&fault.message), ..InvalidField::default() });
         match mended(&body, &fault, parser) {
             Some(better) => body = better,
             None => break,
         }
     }
 
-    found
+    faults
 }
 
 /// Formats a path, such as `grants[0].role`.
@@ -159,34 +170,48 @@ fn shown(place: &[String]) -> String {
 }
 
 /// Returns a copy of the body with the invalid value replaced or removed, so that serde can proceed to the next error.
-fn mended(body: &Value, Fault { place, message }: &Fault, parser: &mut Parser<'_>) -> Option<Value> {
+fn mended(body: &Value, fault: &Fault, parser: &mut Parser<'_>) -> Option<Value> {
+    let Fault { place, message } = fault;
+
+    // No substitute helps for an unknown field, which is removed instead.
+    let mut stand_ins = Vec::new();
+    if !message.starts_with("unknown field") {
+        // First try an enum variant that serde's message lists as expected, between its second pair of backticks.
+        if let Some(variant) = message.split('`').nth(3) {
+            stand_ins.push(Some(json!(variant)));
+        }
+        stand_ins.extend([json!(""), json!(0), json!(false), json!([]), json!({})].map(Some));
+    }
+    stand_ins.push(None);
+
+    for stand_in in stand_ins {
+        let Some(candidate) = with_stand_in(body, place, stand_in) else { continue };
+        if first_fault(&candidate, parser).is_none_or(|next| next.place != *place) {
+            return Some(candidate);
+        }
+    }
+    None
+}
+
+/// Returns a copy of the body with `stand_in` at `place`, or without that field if `stand_in` is `None`.
+fn with_stand_in(body: &Value, place: &[String], stand_in: Option<Value>) -> Option<Value> {
     let (last, parents) = place.split_last()?;
-    // As the first substitute, try an enum variant that serde's message lists as expected. No substitute
-    // helps for an unknown field, which is removed instead.
-    let known_word = message.split('`').nth(3).map(|word| json!(word));
-    let of_each_kind = [json!(""), json!(0), json!(false), json!([]), json!({})];
-    let stand_ins = known_word.into_iter().chain(of_each_kind).map(Some).chain([None]);
-    let mut stand_ins =
-        stand_ins.filter(|stand_in| stand_in.is_none() || !message.starts_with("unknown field"));
+    let mut body = body.clone();
+    let mut parent = &mut body;
+    for part in parents {
+        parent = match parent {
+            Value::Array(items) => items.get_mut(part.parse::<usize>().ok()?)?,
+            other => other.get_mut(part)?,
+        };
+    }
 
-    stand_ins.find_map(|stand_in| {
-        let mut body = body.clone();
-        let mut parent = &mut body;
-        for part in parents {
-            parent = match parent {
-                Value::Array(items) => items.get_mut(part.parse::<usize>().ok()?)?,
-                other => other.get_mut(part)?,
-            };
-        }
-
-        match (parent, stand_in) {
-            (Value::Object(fields), Some(value)) => drop(fields.insert(last.clone(), value)),
-            (Value::Object(fields), None) => drop(fields.remove(last)),
-            (Value::Array(items), Some(value)) => *items.get_mut(last.parse::<usize>().ok()?)? = value,
-            (_, _) => return None,
-        }
-        first(&body, parser).is_none_or(|next| next.place != *place).then_some(body)
-    })
+    match (parent, stand_in) {
+        (Value::Object(fields), Some(value)) => drop(fields.insert(last.clone(), value)),
+        (Value::Object(fields), None) => drop(fields.remove(last)),
+        (Value::Array(items), Some(value)) => *items.get_mut(last.parse::<usize>().ok()?)? = value,
+        (_, _) => return None,
+    }
+    Some(body)
 }
 
 pub(super) fn in_plain_words(message: &str) -> Text {

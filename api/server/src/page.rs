@@ -47,7 +47,8 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
         let mut invalid = Invalid::default();
         let limit = invalid.number("limit", query.limit, LIMIT_DEFAULT, 1..=LIMIT_MAX) as usize;
         let after = query.page_token.as_deref().and_then(|token| {
-            invalid.take("page_token", page_token(token).ok_or("is not a next_page_token of this list"))
+            invalid
+                .take("page_token", decode_page_token(token).ok_or("is not a next_page_token of this list"))
         });
         let name = query.name.as_deref().and_then(|name| invalid.take("name", Name::new(name)));
 
@@ -130,12 +131,14 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
         while items.len() < self.limit
             && let Some((id, value)) = kept.next()
         {
-            items.extend(view(value));
+            if let Some(item) = view(value) {
+                items.push(item);
+            }
             last = Some(id);
         }
 
         let more = if kept.peek().is_some() { last } else { None };
-        List { items, next_page_token: more.map(|id| BASE64URL_NOPAD.encode(id.to_string().as_bytes())) }
+        List { items, next_page_token: more.map(encode_page_token) }
     }
 
     fn cut<'a, V: 'a, T>(
@@ -154,7 +157,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
         }
 
         let more = if kept.next().is_some() { last } else { None };
-        List { items, next_page_token: more.map(|id| BASE64URL_NOPAD.encode(id.to_string().as_bytes())) }
+        List { items, next_page_token: more.map(encode_page_token) }
     }
 }
 
@@ -162,12 +165,15 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
 fn names_in(state: &State, scope: NameScope) -> impl Iterator<Item = Subject> {
     // `0` is the smallest possible name, because names begin with a letter or a digit.
     let first = Name::new("0").expect("`0` is a name");
-    let of_scope = scope;
     let names = state.derived.names.range((scope, first)..);
-    names.take_while(move |((scope, _), _)| *scope == of_scope).map(|(_, subject)| *subject)
+    names.take_while(move |((other, _), _)| *other == scope).map(|(_, subject)| *subject)
 }
 
-fn page_token<K: FromStr>(token: &str) -> Option<K> {
+fn encode_page_token(id: impl Display) -> String {
+    BASE64URL_NOPAD.encode(id.to_string().as_bytes())
+}
+
+fn decode_page_token<K: FromStr>(token: &str) -> Option<K> {
     let bytes = BASE64URL_NOPAD.decode(token.as_bytes()).ok()?;
     String::from_utf8(bytes).ok()?.parse().ok()
 }

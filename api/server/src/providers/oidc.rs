@@ -97,21 +97,27 @@ fn claims_of(tokens: &Value) -> Option<Value> {
 
 /// The account's name. An address that the provider has not verified may be anybody's.
 fn login_of(claims: &Value) -> String {
-    let names: &[&str] = match claims["email_verified"] == false {
-        true => &["preferred_username", "upn", "sub"],
-        false => &["preferred_username", "upn", "email", "sub"],
+    let is_unverified = claims["email_verified"] == false;
+    let names: &[&str] = if is_unverified {
+        &["preferred_username", "upn", "sub"]
+    } else {
+        &["preferred_username", "upn", "email", "sub"]
     };
     super::printable(text(claims, names))
 }
 
+/// Returns the claim of that name or, if there is none, follows the name as a path such as `realm.roles`.
+fn claim_at<'a>(claims: &'a Value, path: &str) -> &'a Value {
+    claims.get(path).unwrap_or_else(|| path.split('.').fold(claims, |parent, key| &parent[key]))
+}
+
+/// Reads the groups from `claim`, or from the usual claims if it is empty. A claim is a list or a single text.
 fn groups_of(claims: &Value, claim: &str) -> BTreeSet<String> {
     let values = match claim {
         // Google lists no groups, but vouches for the Workspace domain.
         "" if claims["iss"] == GOOGLE => vec![&claims["hd"]],
         "" => vec![&claims["groups"], &claims["roles"]],
-        path => {
-            vec![claims.get(path).unwrap_or_else(|| path.split('.').fold(claims, |parent, key| &parent[key]))]
-        }
+        path => vec![claim_at(claims, path)],
     };
 
     let items = values
@@ -138,12 +144,12 @@ impl Issuer {
 
         let url = format!("{issuer}/.well-known/openid-configuration");
         let (status, metadata) = fetch(http.get(&url)).await?;
-        match text(&metadata, &["issuer"]).trim_end_matches('/') {
-            "" => return Err(texts::answers_without_metadata_give_issuer(&url, &status)),
-            named if named != issuer => {
-                return Err(texts::provider_issuer_give_url_for(&format!("{named:?}")));
-            }
-            _ => {}
+        let stated_issuer = text(&metadata, &["issuer"]).trim_end_matches('/');
+        if stated_issuer.is_empty() {
+            return Err(texts::answers_without_metadata_give_issuer(&url, &status));
+        }
+        if stated_issuer != issuer {
+            return Err(texts::provider_issuer_give_url_for(&format!("{stated_issuer:?}")));
         }
 
         Ok(Self { http, settings, metadata })
@@ -155,7 +161,9 @@ impl Issuer {
     }
 
     fn supports(&self, list: &str, item: &str) -> bool {
-        self.metadata[list].as_array().is_some_and(|all| all.iter().any(|value| value.as_str() == Some(item)))
+        self.metadata[list]
+            .as_array()
+            .is_some_and(|values| values.iter().any(|value| value.as_str() == Some(item)))
     }
 
     /// Builds the provider's login URL. Optional scopes are requested only if the provider lists them.
@@ -169,6 +177,8 @@ impl Issuer {
         scopes.extend(optional.iter().copied().filter(|scope| self.supports("scopes_supported", scope)));
 
         let mut url = self.endpoint("authorization_endpoint")?;
+        // PKCE's challenge is the plain hash of the verifier, so it has no purpose as a prefix.
+        let challenge = derived("", &derived("verifier", pending));
         url.query_pairs_mut()
             .append_pair("response_type", "code")
             .append_pair("client_id", &self.settings.account)
@@ -176,7 +186,7 @@ impl Issuer {
             .append_pair("scope", &scopes.join(" "))
             .append_pair("state", &derived("state", pending))
             .append_pair("nonce", &derived("nonce", pending))
-            .append_pair("code_challenge", &derived("", &derived("verifier", pending)))
+            .append_pair("code_challenge", &challenge)
             .append_pair("code_challenge_method", "S256");
 
         // Google lacks that scope, and issues a refresh token only together with a consent.
@@ -261,12 +271,12 @@ impl Issuer {
         // Identify Entra ID users by `oid`, because their `sub` differs for each OAuth client. The issuer
         // prefix, which contains the Entra tenant, makes the subject unique.
         let issuer = text(&claims, &["iss"]);
-        let id: &[&str] =
+        let id_claims: &[&str] =
             if issuer.starts_with("https://login.microsoftonline.com/") { &["oid", "sub"] } else { &["sub"] };
 
         let account = Account {
             password_changed_at: None,
-            subject: format!("{issuer}#{}", text(&claims, id)),
+            subject: format!("{issuer}#{}", text(&claims, id_claims)),
             login: login_of(&claims),
             person: super::person(text(&claims, &["name"]), text(&claims, &["email"])),
             groups,

@@ -64,7 +64,9 @@ pub(super) async fn authenticate(
     let Snapshot { state, .. } = freshest(server).await?;
     let named = state.find_user(&login.user).filter(|user| user.name.as_str() == login.user);
     let user = named.or_else(|| state.local_user_with_email(&providers::folded(&login.user)));
-    if named.is_none_or(|user| user.external.is_some()) && !providers::ldap_names(&state).is_empty() {
+    let is_local_name = named.is_some_and(|user| user.external.is_none());
+
+    if !is_local_name && !providers::ldap_names(&state).is_empty() {
         match through_directory(server, &state, Claimant::Typed(&login.user), &login.password, address).await
         {
             Ok(Some((state, user))) => {
@@ -128,15 +130,9 @@ pub(super) async fn check_password_of(
     password: String,
 ) -> Result<Arc<scp_state::State>, Problem> {
     let Some(account) = &user.external else {
-        return check_password(
-            server,
-            user.name.as_str(),
-            address,
-            Some(user.password_hash.clone()),
-            password,
-        )
-        .await
-        .map(|()| state.clone());
+        let hash = Some(user.password_hash.clone());
+        check_password(server, user.name.as_str(), address, hash, password).await?;
+        return Ok(state.clone());
     };
 
     let admitted = through_directory(server, state, Claimant::Linked(account), &password, address).await?;
@@ -216,22 +212,16 @@ pub(crate) async fn whoami(call: Call) -> Answer {
     };
 
     let Some(user) = user else {
-        let city_roles = vec![v1::CityRole::Admin];
-        let name = "root on this server".to_owned();
-        let grants = Vec::new();
-
-        let expires_at = None;
-        let api_token = None;
         return call.ok(&v1::Whoami {
             user: None,
-            name,
-            city_roles,
-            grants,
+            name: "root on this server".to_owned(),
+            city_roles: vec![v1::CityRole::Admin],
+            grants: Vec::new(),
             has_totp: false,
             recovery_codes_left: 0,
             needs_second_factor: false,
-            expires_at,
-            api_token,
+            expires_at: None,
+            api_token: None,
         });
     };
 
@@ -242,11 +232,9 @@ pub(crate) async fn whoami(call: Call) -> Answer {
     let api_token = call.identity.api_token().and_then(|id| call.state.tenancy.api_tokens.get(&id));
     let api_token = api_token.map(|token| view::api_token(&call.state, token));
 
-    let id = Some(user.id.to_string());
-    let name = user.name.to_string();
     call.ok(&v1::Whoami {
-        user: id,
-        name,
+        user: Some(user.id.to_string()),
+        name: user.name.to_string(),
         city_roles,
         grants,
         has_totp: user.totp.is_some(),

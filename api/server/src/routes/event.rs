@@ -71,7 +71,7 @@ impl EventFilter {
         Ok(Self { kind: kind.flatten(), subject_id: query.subject_id.clone(), project })
     }
 
-    fn has(&self, event: &Event) -> bool {
+    fn matches(&self, event: &Event) -> bool {
         self.kind.is_none_or(|kind| kind == SubjectKind::of(&event.subject))
             && self.project.is_none_or(|project| event.project == Some(project))
             && self.subject_id.as_deref().is_none_or(|id| id == event.subject.id())
@@ -89,7 +89,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<EventQuery>) -> Answe
     let from = query.after.map_or(0, |after| after.saturating_add(1)).max(oldest);
     let skip = usize::try_from(from - oldest).unwrap_or(usize::MAX);
 
-    let keep = |event: &&Event| wanted.has(event) && visible(&call.identity, event);
+    let keep = |event: &&Event| wanted.matches(event) && visible(&call.identity, event);
     let list = if query.newest {
         let kept = state.events.iter().skip(skip).rev().filter(keep);
         let mut items: Vec<_> = kept.take(limit).map(|event| view::event(state, event)).collect();
@@ -131,8 +131,8 @@ pub(crate) async fn watch(call: Call, headers: HeaderMap, Params(query): Params<
     let frames = Body::from_stream(
         first.chain(watcher.frames()).take_until(call.permit.clone().withdrawn(Expiry::Ends)),
     );
-    let is_stream = (header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    Ok(call.stamp(([is_stream], frames).into_response()))
+    let content_type = (header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    Ok(call.stamp(([content_type], frames).into_response()))
 }
 
 fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
@@ -191,33 +191,38 @@ impl Watcher {
             let Ok(events) = state.events_from(self.next) else {
                 let resync = Position::resync(&state, self.next);
                 self.next = resync.next;
-                return Some(self.said(resync.frame.into()));
+                return Some(self.postpone_keepalive(resync.frame.into()));
             };
 
-            let mut seen = 0;
+            // The position also advances past the events that the filter drops.
+            let mut scanned = 0;
             let mut next = self.next;
-            let told = events.take(BATCH).inspect(|event| (seen, next) = (seen + 1, event.sequence + 1));
-            let told = told.filter(|event| self.wanted.has(event) && visible(&identity, event));
+            let batch = events.take(BATCH).inspect(|event| {
+                scanned += 1;
+                next = event.sequence + 1;
+            });
+            let matching = batch.filter(|event| self.wanted.matches(event) && visible(&identity, event));
             let mut frames = BytesMut::new();
-            shared.event_cache.append(&mut frames, told, |event| view::event(&state, event));
+            shared.event_cache.append(&mut frames, matching, |event| view::event(&state, event));
             self.next = next;
 
             if !frames.is_empty() {
-                return Some(self.said(frames.freeze()));
+                return Some(self.postpone_keepalive(frames.freeze()));
             }
-            if seen == BATCH {
+            if scanned == BATCH {
                 continue;
             }
 
             match timeout_at(self.silent_until, self.applied.changed()).await {
                 Ok(changed) => changed.ok()?,
                 // Send an SSE comment as a keepalive.
-                Err(_) => return Some(self.said(Bytes::from_static(b":\n\n"))),
+                Err(_) => return Some(self.postpone_keepalive(Bytes::from_static(b":\n\n"))),
             }
         }
     }
 
-    fn said(&mut self, frames: Bytes) -> Bytes {
+    /// Restarts the keepalive timer, and passes on the frames that are about to be sent.
+    fn postpone_keepalive(&mut self, frames: Bytes) -> Bytes {
         self.silent_until = Instant::now() + KEEP_ALIVE;
         frames
     }

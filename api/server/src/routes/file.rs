@@ -56,25 +56,21 @@ pub(crate) async fn upload_file(
 
 /// A file that one of the caller's operations has written.
 fn find<'a>(call: &'a Call, text: &str) -> Result<(&'a Operation, &'a Image), Problem> {
-    let file = text
-        .parse()
-        .ok()
-        .and_then(|id: ImageId| call.state.compute.images.get(&id))
-        .filter(|image| image.is_archive);
-
-    let mut own = call.state.operations.all().filter(|operation| {
-        operation.phase == OperationPhase::Succeeded && operation_view::is_own(call, operation)
-    });
-    let found = file
-        .and_then(|file| Some((&**own.find(|operation| operation.files().any(|id| id == file.id))?, file)));
-
     let gone = || {
         Problem::not_found("file", text)
             .remedy("Export again: a file stays until its download, and for a day at most.")
     };
-    let (operation, file) = found.ok_or_else(gone)?;
+
+    let image = text.parse::<ImageId>().ok().and_then(|id| call.state.compute.images.get(&id));
+    let file = image.filter(|image| image.is_archive).ok_or_else(gone)?;
+
+    let mut own = call.state.operations.all().filter(|operation| {
+        operation.phase == OperationPhase::Succeeded && operation_view::is_own(call, operation)
+    });
+    let writer = own.find(|operation| operation.files().any(|id| id == file.id)).ok_or_else(gone)?;
+
     call.may(Action::ResourceManage, Scope::Project(file.project))?;
-    Ok((operation, file))
+    Ok((&**writer, file))
 }
 
 pub(crate) async fn download_file(
@@ -89,7 +85,8 @@ pub(crate) async fn download_file(
 }
 
 pub(crate) async fn delete_file(mut call: Call, Path(id): Path<String>) -> Answer {
-    let id = find(&call, &id)?.1.id;
+    let (_, file) = find(&call, &id)?;
+    let id = file.id;
     call.commit(Command::DeleteArchive(DeleteArchive { id })).await?;
     call.no_content()
 }

@@ -38,9 +38,12 @@ pub(super) async fn keep(call: &Call, replaced: Replaced<'_>, command: &Command)
     }
 
     // A lost volume has nothing to protect, and a revert is its way back.
-    let is_there = |id: &ResourceId| state.storage.volumes.get(id).is_some_and(|status| !status.is_lost());
-    let mut volumes: Vec<ResourceId> = replaced.volumes.iter().copied().filter(is_there).collect();
-    volumes.iter().try_for_each(|volume| is_unprotected(state, replaced.vm, *volume))?;
+    let is_available =
+        |id: &ResourceId| state.storage.volumes.get(id).is_some_and(|status| !status.is_lost());
+    let mut volumes: Vec<ResourceId> = replaced.volumes.iter().copied().filter(is_available).collect();
+    for volume in &volumes {
+        check_unprotected(state, replaced.vm, *volume)?;
+    }
 
     volumes.retain(|volume| has_own_data(state, *volume));
     if replaced.purges
@@ -54,7 +57,7 @@ pub(super) async fn keep(call: &Call, replaced: Replaced<'_>, command: &Command)
     if State::clone(state).rehearse(call.actor(), command).is_err() {
         return Ok(());
     }
-    take(call, project, replaced.vm, &volumes).await.map_err(|problem| match problem.status {
+    snapshot_volumes(call, project, replaced.vm, &volumes).await.map_err(|problem| match problem.status {
         500.. => problem,
         _ => not_kept().reason(problem.detail),
     })
@@ -66,7 +69,7 @@ fn not_kept() -> Problem {
 }
 
 /// Checks the protection of a volume, and of the VM that is reverted or boots from it.
-fn is_unprotected(state: &State, vm: Option<VmId>, id: ResourceId) -> Result<(), Problem> {
+fn check_unprotected(state: &State, vm: Option<VmId>, id: ResourceId) -> Result<(), Problem> {
     let refusal = |name: &Name, unprotect: String| {
         Problem::new(Code::WrongState, texts::protected_contents_not_replaced(&name))
             .remedy(texts::remove_the_protection_first().colon(&unprotect))
@@ -79,8 +82,10 @@ fn is_unprotected(state: &State, vm: Option<VmId>, id: ResourceId) -> Result<(),
 
     let booted = state.spec_of::<Volume>(id).filter(|volume| volume.is_root).and_then(|volume| volume.vm);
     let protected = vm.or(booted).and_then(|vm| state.compute.vms.get(&vm)).filter(|vm| vm.is_protected);
-    protected
-        .map_or(Ok(()), |vm| Err(refusal(&vm.spec.name, format!("scpctl vm unprotect {}", vm.spec.name))))
+    match protected {
+        Some(vm) => Err(refusal(&vm.spec.name, format!("scpctl vm unprotect {}", vm.spec.name))),
+        None => Ok(()),
+    }
 }
 
 /// Whether a volume was ever opened, and is not partly written by an earlier revert.
@@ -90,7 +95,7 @@ fn has_own_data(state: &State, id: ResourceId) -> bool {
     is_touched && state.is_written(id) && !state.is_reverting(id)
 }
 
-async fn take(
+async fn snapshot_volumes(
     call: &Call,
     project: ProjectId,
     vm: Option<VmId>,
@@ -99,7 +104,7 @@ async fn take(
     let name = format!("undo-{:08x}", call.made_id().as_u128() & 0xffff_ffff);
     let name = Name::new(name).expect("letters, digits and a hyphen");
     let disks: Vec<(About, SourceVolume)> =
-        volumes.iter().filter_map(|id| disk(call, project, &name, *id)).collect();
+        volumes.iter().filter_map(|id| describe_image(call, project, &name, *id)).collect();
     if disks.iter().all(|(image, _)| call.state.compute.images.contains_key(&image.id)) {
         return Ok(());
     }
@@ -136,7 +141,7 @@ fn step(call: &Call) -> Call {
 }
 
 /// Describes the image that keeps a volume's contents. Its id is its name if the volume's name is too long for a prefix.
-fn disk(
+fn describe_image(
     call: &Call,
     project: ProjectId,
     snapshot: &Name,

@@ -37,17 +37,21 @@ const MICROSOFT_SCOPE: &str = "https://outlook.office365.com/.default";
 
 pub(crate) async fn test_outbound(call: Call, Body(body): Body<v1::OutboundTest>) -> Answer {
     call.may(Action::AppSourceManage, Scope::City)?;
-    let mut all = destinations(&call.state);
+    let mut targets = destinations(&call.state);
     let mut invalid = Invalid::default();
-    if let Some(url) = &body.url {
-        let url = invalid.take("url", alert::origin(url).ok_or_else(texts::must_begin_with_https_http));
-        all = url.into_iter().map(|url| (url.clone(), all.get(&url).cloned().flatten())).collect();
+    if let Some(url) = &body.url
+        && let Some(origin) =
+            invalid.take("url", alert::origin(url).ok_or_else(texts::must_begin_with_https_http))
+    {
+        // Test only that server, with its private CA if the city knows one.
+        let authority = targets.get(&origin).cloned().flatten();
+        targets = BTreeMap::from([(origin, authority)]);
     }
-
     invalid.finish()?;
+
     let call = &call;
     let mut checks = Vec::new();
-    for (url, authority) in all {
+    for (url, authority) in targets {
         for node in call.state.nodes_up() {
             let request = TestOutbound { url: url.clone(), authority: authority.clone() };
             let id = node.id;
@@ -68,17 +72,18 @@ pub(crate) async fn test_outbound(call: Call, Body(body): Body<v1::OutboundTest>
 /// Lists the external servers (URL origins) that the city is configured to contact, each with its private CA, if any.
 fn destinations(state: &State) -> BTreeMap<String, Option<String>> {
     let settings = state.app_settings();
-    let from = &settings.registries;
-    let mirrors = [&from.pypi, &from.npm, &from.composer, &from.debian].into_iter().flatten();
+    let registries = &settings.registries;
+    let mirrors =
+        [&registries.pypi, &registries.npm, &registries.composer, &registries.debian].into_iter().flatten();
     let tokens = settings.mail.iter().flat_map(|mail| &mail.oauth).map(|oauth| &oauth.token_url);
 
     let webhooks = state
         .each::<Alert>()
         .filter(|(resource, _)| resource.project.is_none())
         .map(|(_, alert)| &alert.address);
-    let mut all: Vec<_> = mirrors.chain(tokens).chain(webhooks).map(|url| (url.clone(), None)).collect();
-    all.extend(settings.acme.iter().map(|acme| (acme.directory.clone(), acme.root.clone())));
-    all.extend(state.backups.targets.values().filter_map(|target| match &target.access.location {
+    let mut urls: Vec<_> = mirrors.chain(tokens).chain(webhooks).map(|url| (url.clone(), None)).collect();
+    urls.extend(settings.acme.iter().map(|acme| (acme.directory.clone(), acme.root.clone())));
+    urls.extend(state.backups.targets.values().filter_map(|target| match &target.access.location {
         TargetLocation::S3 { endpoint, authority, .. } => Some((endpoint.clone(), authority.clone())),
         TargetLocation::Sftp { host, port, .. } if host.contains(':') => {
             Some((format!("sftp://[{host}]:{port}"), None))
@@ -87,7 +92,7 @@ fn destinations(state: &State) -> BTreeMap<String, Option<String>> {
         TargetLocation::Folder { .. } | TargetLocation::Partner { .. } => None,
     }));
 
-    all.into_iter().filter_map(|(url, authority)| Some((alert::origin(&url)?, authority))).collect()
+    urls.into_iter().filter_map(|(url, authority)| Some((alert::origin(&url)?, authority))).collect()
 }
 
 /// The length and the first mails of each server's queue; `None` if the server does not answer.
@@ -146,7 +151,8 @@ pub(super) fn changed_proxy(
     }
 
     let mut proxy = before.unwrap_or_default();
-    let url = invalid.take("outbound_proxy.url", proxy_url(change.url.as_deref().unwrap_or(&proxy.url)))?;
+    let url =
+        invalid.take("outbound_proxy.url", parse_proxy_url(change.url.as_deref().unwrap_or(&proxy.url)))?;
     // Drop the stored credentials when the proxy's URL changes. Otherwise a caller could learn the password
     // by pointing the URL at their own server.
     if url != proxy.url {
@@ -161,19 +167,19 @@ pub(super) fn changed_proxy(
     }
 
     if let Some(pem) = &change.ca {
-        proxy.authority = invalid.take("outbound_proxy.ca", authority(pem))?;
+        proxy.authority = invalid.take("outbound_proxy.ca", parse_authority(pem))?;
     }
     if let Some(list) = &change.exceptions {
-        proxy.exceptions = invalid.take("outbound_proxy.exceptions", hosts(list))?;
+        proxy.exceptions = invalid.take("outbound_proxy.exceptions", parse_hosts(list))?;
     }
     if let Some(list) = &change.build_domains {
-        proxy.build_domains = invalid.take("outbound_proxy.build_domains", hosts(list))?;
+        proxy.build_domains = invalid.take("outbound_proxy.build_domains", parse_hosts(list))?;
     }
 
     Some(proxy)
 }
 
-fn proxy_url(text: &str) -> Result<String, Text> {
+fn parse_proxy_url(text: &str) -> Result<String, Text> {
     let place = text.trim().trim_start_matches("http://").trim_end_matches('/');
     if place.contains('@') {
         return Err(texts::cannot_contain_login_give_user());
@@ -183,16 +189,17 @@ fn proxy_url(text: &str) -> Result<String, Text> {
     url.ok_or_else(texts::must_be_http_host_port)
 }
 
-fn hosts(list: &[String]) -> Result<Vec<String>, Text> {
+fn parse_hosts(list: &[String]) -> Result<Vec<String>, Text> {
     let is_label = |label: &str| {
         !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
     };
     let read = |text: &str| {
         let host = text.trim_start_matches("*.").trim_matches('.').to_ascii_lowercase();
         let is_domain = host.split('.').all(is_label) && host.contains(char::is_alphabetic);
-        match host == "*" || is_domain || block(&host).is_some() {
-            true => Ok(host),
-            false => Err(texts::not_domain_address_or_cidr(&format!("{text:?}"))),
+        if host == "*" || is_domain || block(&host).is_some() {
+            Ok(host)
+        } else {
+            Err(texts::not_domain_address_or_cidr(&format!("{text:?}")))
         }
     };
     list.iter().map(|item| item.trim()).filter(|item| !item.is_empty()).map(read).collect()
@@ -200,7 +207,7 @@ fn hosts(list: &[String]) -> Result<Vec<String>, Text> {
 
 /// Validates the proxy's CA certificate; returns `None` for an empty text. A private key is rejected, because every tenant can
 /// read this setting. Including one is an easy mistake, since Squid stores the certificate and key in one file.
-fn authority(pem: &str) -> Result<Option<String>, Text> {
+fn parse_authority(pem: &str) -> Result<Option<String>, Text> {
     if pem.is_empty() {
         return Ok(None);
     }
@@ -234,18 +241,23 @@ pub(super) fn set_mail_options(
 
     relay.rewrites_from = body.mail_rewrite_from.unwrap_or(relay.rewrites_from);
     if let Some(pem) = &body.mail_ca {
-        relay.authority = invalid.take("mail_ca", authority(pem)).flatten();
+        relay.authority = invalid.take("mail_ca", parse_authority(pem)).flatten();
     }
     if let Some(client) = &body.mail_oauth {
-        relay.oauth = invalid.take("mail_oauth", oauth(client.clone())).flatten();
+        relay.oauth = invalid.take("mail_oauth", parse_oauth(client.clone())).flatten();
     }
 }
 
-fn oauth(client: v1::MailOauth) -> Result<Option<MailOauth>, Text> {
+fn parse_oauth(client: v1::MailOauth) -> Result<Option<MailOauth>, Text> {
     let v1::MailOauth { token_url, client_id, client_secret, scope } = client;
+    if token_url.is_empty() && client_id.is_empty() {
+        return Ok(None);
+    }
+    if client_id.is_empty() || client_secret.is_empty() {
+        return Err(texts::needs_client_id_secret());
+    }
+
     match alert::read(&token_url) {
-        _ if token_url.is_empty() && client_id.is_empty() => Ok(None),
-        _ if client_id.is_empty() || client_secret.is_empty() => Err(texts::needs_client_id_secret()),
         Ok(Destination::Hook(url)) if !url.authority().contains('@') => {
             let scope = scope.unwrap_or_else(|| MICROSOFT_SCOPE.to_owned());
             Ok(Some(MailOauth { token_url: url.to_string(), client_id, client_secret, scope }))

@@ -67,8 +67,12 @@ fn mapped_role(call: &Call, mapping: &v1::GroupRole) -> Result<(String, MappedRo
     Ok((group, role))
 }
 
-fn shown(state: &State, name: &Name, provider: &Provider) -> v1::LoginDirectory {
-    let exists = |role: MappedRole| !matches!(role, MappedRole::Project(id, _) if !state.tenancy.projects.contains_key(&id));
+fn directory_view(state: &State, name: &Name, provider: &Provider) -> v1::LoginDirectory {
+    let exists = |role: MappedRole| match role {
+        MappedRole::City(_) => true,
+        MappedRole::Project(id, _) => state.tenancy.projects.contains_key(&id),
+    };
+
     v1::LoginDirectory {
         name: name.to_string(),
         urls: provider.urls.clone(),
@@ -92,12 +96,13 @@ fn shown(state: &State, name: &Name, provider: &Provider) -> v1::LoginDirectory 
 
 fn respond(call: &Call, name: &str) -> Answer {
     let (name, provider) = find(&call.state, name)?;
-    call.ok(&shown(&call.state, name, provider))
+    call.ok(&directory_view(&call.state, name, provider))
 }
 
 pub(crate) async fn list_login_directories(call: Call) -> Answer {
     call.may(Action::UserRead, Scope::City)?;
-    let items = call.state.providers().map(|(name, provider)| shown(&call.state, name, provider)).collect();
+    let items =
+        call.state.providers().map(|(name, provider)| directory_view(&call.state, name, provider)).collect();
     call.ok(&v1::LoginDirectories { items })
 }
 
@@ -132,7 +137,7 @@ pub(crate) async fn change_login_directory(
     store(call, &name, before, body).await
 }
 
-fn merged(
+fn apply_settings(
     call: &Call,
     mut provider: Provider,
     body: &v1::DirectorySettings,
@@ -170,7 +175,7 @@ fn merged(
     provider
 }
 
-fn parsed(url: &str, schemes: &[&str]) -> Option<Url> {
+fn parse_url(url: &str, schemes: &[&str]) -> Option<Url> {
     let is_plain = |url: &Url| {
         url.has_host() && url.username().is_empty() && url.password().is_none() && url.query().is_none()
     };
@@ -182,9 +187,9 @@ fn parsed(url: &str, schemes: &[&str]) -> Option<Url> {
 fn validate(provider: &mut Provider, invalid: &mut Invalid) {
     let is_oidc = provider.issuer().is_some();
     let (schemes, limit) = if is_oidc { (&["https"][..], 1) } else { (&["ldaps", "ldap"][..], URLS_MAX) };
-    let fits = (1..=limit).contains(&provider.urls.len())
-        && provider.urls.iter().all(|url| parsed(url, schemes).is_some());
-    invalid.check(fits, "urls", texts::give_up_to_three_ldaps());
+    let has_valid_urls = (1..=limit).contains(&provider.urls.len())
+        && provider.urls.iter().all(|url| parse_url(url, schemes).is_some());
+    invalid.check(has_valid_urls, "urls", texts::give_up_to_three_ldaps());
     invalid.check(!provider.account.is_empty(), "account", texts::needed_service_account_or_client());
 
     if !provider.ca.is_empty() {
@@ -206,7 +211,7 @@ fn validate(provider: &mut Provider, invalid: &mut Invalid) {
     invalid.check(is_oidc || !has_domain, "map", texts::give_group_name_without_domain());
 
     if is_oidc {
-        let url = parsed(&provider.console_url, &["https"])
+        let url = parse_url(&provider.console_url, &["https"])
             .ok_or(texts::needed_for_example(&"https://cloud.town.example:8443"));
         provider.console_url = invalid
             .take("console_url", url)
@@ -223,7 +228,7 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
     call.has_fresh_proof()?;
     let mut invalid = Invalid::default();
     let name = invalid.name("name", text);
-    let mut provider = merged(&call, before.clone(), &body, &mut invalid);
+    let mut provider = apply_settings(&call, before.clone(), &body, &mut invalid);
     validate(&mut provider, &mut invalid);
 
     // Require the secret again if the server changes, so that a caller cannot have the stored secret sent to
@@ -241,10 +246,10 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
         && provider.user_filter == before.user_filter;
 
     let is_only_mapping = provider == Provider { roles: provider.roles.clone(), ..before };
-    if !(body.skip_test || is_only_mapping) {
+    if !body.skip_test && !is_only_mapping {
         let opened = Opened::new(&call.server, &name, &provider)?;
         let mut steps = Vec::new();
-        let mut tested = test(&call, &opened, None, &mut steps).await;
+        let mut tested = test_provider(&call, &opened, None, &mut steps).await;
         if tested.is_ok() && !is_same_scope && provider.issuer().is_none() {
             tested = providers::users::check_exclusions(&call.state, &opened, call.cluster().now()).await;
         }
@@ -280,11 +285,17 @@ pub(crate) async fn test_login_directory(
     call.may(Action::UserManage, Scope::City)?;
     let provider = Opened::named(&call.server, &call.state, &name)?;
     let mut steps = Vec::new();
-    let failure = test(&call, &provider, body.user.as_deref(), &mut steps).await.err().map(String::from);
+    let failure =
+        test_provider(&call, &provider, body.user.as_deref(), &mut steps).await.err().map(String::from);
     call.ok(&v1::DirectoryTest { steps: steps.into_iter().map(String::from).collect(), failure })
 }
 
-async fn test(call: &Call, provider: &Opened, user: Option<&str>, steps: &mut Vec<Text>) -> Result<(), Text> {
+async fn test_provider(
+    call: &Call,
+    provider: &Opened,
+    user: Option<&str>,
+    steps: &mut Vec<Text>,
+) -> Result<(), Text> {
     if let Some(url) = provider.settings.issuer() {
         let issuer = Issuer::discover(&call.server, provider).await?;
         steps.push(texts::read_metadata(&url));
@@ -292,7 +303,10 @@ async fn test(call: &Call, provider: &Opened, user: Option<&str>, steps: &mut Ve
         steps.push(texts::read_signing_keys());
         issuer.check_client(&redirect_uri(&provider.settings)).await?;
         steps.push(texts::token_endpoint_does_not_refuse(&provider.settings.account));
-        return user.map_or(Ok(()), |_| Err(texts::openid_provider_describes_people_only()));
+        if user.is_some() {
+            return Err(texts::openid_provider_describes_people_only());
+        }
+        return Ok(());
     }
 
     for url in &provider.settings.urls {
@@ -307,7 +321,7 @@ async fn test(call: &Call, provider: &Opened, user: Option<&str>, steps: &mut Ve
 
         let account = connection.account(&entry, call.cluster().now()).await?;
         let groups = account.ok_or_else(texts::account_disabled_or_has_expired)?.groups;
-        let mut roles = shown(&call.state, &provider.name, &provider.settings).roles;
+        let mut roles = directory_view(&call.state, &provider.name, &provider.settings).roles;
         roles.retain(|role| groups.contains(&role.group));
         steps.push(texts::groups_groups(&Vec::from_iter(groups).join(", ")));
         steps.extend(roles.iter().map(|role| texts::role_role(&role)));

@@ -31,13 +31,13 @@ const MAIL_TIMEOUT: Duration = Duration::from_secs(2);
 const NOT_LISTED: [&str; 2] =
     ["what root exported without a quorum", "what leaves through a VM, an application, a share or iSCSI"];
 
-fn told(call: &Call, project: &Project) -> Answer {
+fn respond_with_rules(call: &Call, project: &Project) -> Answer {
     let shows_data = call.allowed(Action::WhereRead, Scope::Project(project.id));
     call.ok(&view::project_data(&call.state, project, call.cluster().now(), shows_data))
 }
 
 pub(crate) async fn show_data_rules(call: Call, Path(project): Path<String>) -> Answer {
-    told(&call, call.find_project(&project)?)
+    respond_with_rules(&call, call.find_project(&project)?)
 }
 
 pub(crate) async fn set_data_rules(
@@ -49,22 +49,22 @@ pub(crate) async fn set_data_rules(
     call.may(Action::ProjectManage, Scope::City)?;
 
     let mut invalid = Invalid::default();
-    let classes = invalid.take("classes", all_of(&body.classes));
-    let clauses = invalid.take("policy", all_of(&body.policy));
+    let classes = invalid.take("classes", parse_all(&body.classes));
+    let clauses = invalid.take("policy", parse_all(&body.policy));
     invalid.finish()?;
     let rules = DataRules { classes: valid(classes), policy: Policy { clauses: valid(clauses) } };
     if let Some(meant) = view::countries_in(&rules).find_map(|country| call.state.misnomer(country)) {
         return Err(Problem::invalid_field("policy", meant));
     }
 
-    keeps_installed_classes(&call, project, rules.class())?;
+    check_installed_classes(&call, project, rules.class())?;
     let set = SetDataRules { project, rules, moves_data: body.move_data };
     call.commit(Command::SetDataRules(Box::new(set))).await?;
-    told(&call, call.made(call.state.tenancy.projects.get(&project))?)
+    respond_with_rules(&call, call.made(call.state.tenancy.projects.get(&project))?)
 }
 
 /// Refuses to lower a project's highest data class below that of an application release that it installed from another city.
-fn keeps_installed_classes(call: &Call, project: ProjectId, highest: DataClass) -> Result<(), Problem> {
+fn check_installed_classes(call: &Call, project: ProjectId, highest: DataClass) -> Result<(), Problem> {
     if highest >= call.state.class_of_project(project) {
         return Ok(());
     }
@@ -88,7 +88,7 @@ fn keeps_installed_classes(call: &Call, project: ProjectId, highest: DataClass) 
     Ok(())
 }
 
-fn all_of<T: FromStr, All: FromIterator<T>>(texts: &[String]) -> Result<All, T::Err> {
+fn parse_all<T: FromStr, All: FromIterator<T>>(texts: &[String]) -> Result<All, T::Err> {
     texts.iter().map(|text| text.parse()).collect()
 }
 
@@ -125,7 +125,7 @@ pub(crate) async fn set_data_class(
 
     let subject = subject.ok_or_else(|| Problem::not_found(&body.kind, &body.name))?;
     call.commit(Command::SetDataClass(SetDataClass { subject, class: valid(class) })).await?;
-    told(&call, call.made(call.state.tenancy.projects.get(&project))?)
+    respond_with_rules(&call, call.made(call.state.tenancy.projects.get(&project))?)
 }
 
 pub(crate) async fn list_legal_bases(call: Call) -> Answer {
@@ -168,9 +168,9 @@ pub(crate) async fn show_where(call: Call, Params(query): Params<v1::WhereQuery>
 }
 
 pub(crate) async fn show_where_signed(call: Call, Params(query): Params<v1::WhereQuery>) -> Answer {
-    let said = said(&call, &query).await?;
+    let locations = said(&call, &query).await?;
     let certificate = call.cluster().certificate()?;
-    let text = signed::sign(&Said::Where(said), &certificate, |message| call.cluster().sign(message));
+    let text = signed::sign(&Said::Where(locations), &certificate, |message| call.cluster().sign(message));
     call.ok(&v1::SignedText { text })
 }
 
@@ -221,6 +221,7 @@ async fn queued_mail(call: &Call, query: &v1::WhereQuery) -> (view::MailHolders,
     (holders, omitted)
 }
 
+/// Lists the data locations that the caller may see.
 pub(super) async fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Problem> {
     let project = query.project.as_deref().map(|text| call.find_project(text)).transpose()?;
     if let Some(project) = project {
@@ -230,9 +231,9 @@ pub(super) async fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Wher
     let (mail, mut not_listed) = queued_mail(call, query).await;
     let now = call.cluster().now().max(call.state.time);
     let mut invalid = Invalid::default();
-    let time = |text: &Option<String>| text.as_deref().map(str::parse::<v1::Time>).transpose();
-    let at = invalid.take("at", time(&query.at));
-    let since = invalid.take("since", time(&query.since));
+    let parse_time = |text: &Option<String>| text.as_deref().map(str::parse::<v1::Time>).transpose();
+    let at = invalid.take("at", parse_time(&query.at));
+    let since = invalid.take("since", parse_time(&query.since));
     invalid.finish()?;
 
     let at = valid(at).map_or(now, |at| at.0);
@@ -263,8 +264,8 @@ pub(super) async fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Wher
     }
 
     let city = call.state.city.as_ref().ok_or_else(|| Problem::from(scp_model::Rejection::NotInitialised))?;
-    let may_know = call.allowed(Action::NodeRead, Scope::City);
-    let mut warnings = if may_know { view::warnings(&call.state, now) } else { Vec::new() };
+    let sees_nodes = call.allowed(Action::NodeRead, Scope::City);
+    let mut warnings = if sees_nodes { view::warnings(&call.state, now) } else { Vec::new() };
     warnings.extend(view::ending_transfers(&call.state, now, shows));
 
     Ok(v1::Where {

@@ -44,6 +44,8 @@ use crate::{
 const PENDING_COOKIE: &str = "__Host-scp-pending";
 /// Time that a person has to log in at the provider, in seconds.
 const PENDING_S: u32 = 900;
+/// The length of a command-line login's challenge, which is a SHA-256.
+const CHALLENGE_BYTES: usize = 32;
 
 pub(super) fn redirect_uri(provider: &Provider) -> String {
     format!("{}/login/callback", provider.console_url)
@@ -102,6 +104,7 @@ pub(crate) async fn callback(State(server): State<Server>, request: Request) -> 
     let pending = session::named_cookie(&parts.headers, PENDING_COOKIE).unwrap_or_default();
     match finish(&server, parts.uri.query().unwrap_or_default(), pending, address).await {
         Ok(token) => {
+            // The pending login is `PROVIDER~RANDOM~ROUTE`.
             let then = pending.split('~').nth(2).filter(|route| is_route(route)).unwrap_or_default();
             let headers = AppendHeaders([
                 (header::SET_COOKIE, session::set_cookie(&token)),
@@ -164,11 +167,8 @@ pub(crate) async fn approve_login(call: Call, Body(body): Body<v1::LoginApproval
         }
     };
 
-    let id = HEXLOWER
-        .decode(body.challenge.as_bytes())
-        .ok()
-        .filter(|bytes| bytes.len() == 32)
-        .and_then(|bytes| id_of(&bytes));
+    let challenge = HEXLOWER.decode(body.challenge.as_bytes()).ok();
+    let id = challenge.filter(|bytes| bytes.len() == CHALLENGE_BYTES).and_then(|bytes| id_of(&bytes));
     let id = id.ok_or_else(|| Problem::invalid_field("challenge", "is incomplete; open the whole link"))?;
     let user = call.state.tenancy.users.get(&claims.user);
     attempts::login(&call.server, user, "", Ipv4Addr::UNSPECIFIED.into(), None).await;

@@ -48,9 +48,10 @@ pub(super) fn deletion(state: &State, query: &v1::DeleteQuery, for_good: Command
     let subject = scp_state::audit::subject_of(&for_good);
     let has_trash = !matches!(subject, Subject::Resource(key) if !key.kind.has_trash());
     let is_forced = query.force == Some(true) && state.level >= Level::FIFTH;
-    match has_trash && query.purge != Some(true) {
-        true => Command::MoveToTrash(MoveToTrash { subject, is_forced }),
-        false => for_good,
+    if has_trash && query.purge != Some(true) {
+        Command::MoveToTrash(MoveToTrash { subject, is_forced })
+    } else {
+        for_good
     }
 }
 
@@ -114,40 +115,43 @@ fn find_entry<'a>(call: &'a Call, text: &str, query: &v1::TrashQuery) -> Result<
     let is_meant = |resource: &&Resource| {
         resource.trash_name().as_str() == text || resource.trash_subject().id() == text
     };
-    let found: Vec<&Resource> = candidates.filter(is_meant).collect();
-    match found[..] {
+    let matching: Vec<&Resource> = candidates.filter(is_meant).collect();
+    match matching[..] {
         [entry] => Ok(entry),
         [] => Err(Problem::new(Code::NotFound, format!("there is no {} in the trash", shown(text)))
             .remedy(scp_model::texts::see_what_there().colon(&"scpctl trash list"))),
         [..] => Err(Problem::new(
             Code::Ambiguous,
-            format!("{} entries of the trash are called {}", found.len(), shown(text)),
+            format!("{} entries of the trash are called {}", matching.len(), shown(text)),
         )
         .remedy("Give the id of one instead of the name. See them: scpctl trash list")),
     }
 }
 
-/// Returns the external address and the internal addresses in a spec.
-fn addresses(spec: &Spec) -> (Option<String>, Vec<String>) {
-    let (outside, inside) = match spec {
-        Spec::FloatingIp(floating) => (floating.address, None),
-        Spec::Port(port) => (None, Some(&port.addresses)),
-        Spec::Database(database) => {
-            (database.outside.as_ref().and_then(|outside| outside.address), Some(&database.addresses))
-        }
-        _ => (None, None),
+fn external_address(spec: &Spec) -> Option<String> {
+    let address = match spec {
+        Spec::FloatingIp(floating) => floating.address?,
+        Spec::Database(database) => database.outside.as_ref()?.address?,
+        _ => return None,
     };
-    (
-        outside.map(|address| address.to_string()),
-        inside.into_iter().flatten().map(ToString::to_string).collect(),
-    )
+    Some(address.to_string())
+}
+
+fn internal_addresses(spec: &Spec) -> Vec<String> {
+    match spec {
+        Spec::Port(port) => port.addresses.iter().map(ToString::to_string).collect(),
+        Spec::Database(database) => database.addresses.iter().map(ToString::to_string).collect(),
+        _ => Vec::new(),
+    }
 }
 
 fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
     let trashed = entry.trashed.as_ref()?;
     let subject = entry.trash_subject();
     let parts = entry.deleted_vm().into_iter().flat_map(|vm| &vm.parts).map(|part| &part.spec);
-    let (outside, inside): (Vec<_>, Vec<_>) = parts.chain([&entry.spec]).map(addresses).unzip();
+    let specs: Vec<&Spec> = parts.chain([&entry.spec]).collect();
+    let external = specs.iter().copied().filter_map(external_address);
+    let internal = specs.iter().copied().flat_map(internal_addresses);
     let disks = entry.deleted_vm().into_iter().flat_map(|vm| &vm.disks);
     Some(v1::TrashEntry {
         id: subject.id(),
@@ -161,7 +165,7 @@ fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
             .collect(),
         lost_database: !state.lost_data(entry, Kind::Database).is_empty(),
         lost_share: !state.lost_data(entry, Kind::Volume).is_empty(),
-        addresses: outside.into_iter().flatten().chain(inside.into_iter().flatten()).collect(),
+        addresses: external.chain(internal).collect(),
         deleted_at: trashed.deleted_at.into(),
         expires_at: trashed.expires_at.into(),
     })
@@ -252,13 +256,13 @@ pub(crate) async fn purge_trash_entry(
     call.no_content()
 }
 
-fn settings(call: &Call, project: ProjectId) -> Answer {
+fn respond_with_settings(call: &Call, project: ProjectId) -> Answer {
     let retention_s = call.state.trash_retention_s(project);
     call.ok(&v1::TrashSettings { retention_s, available: true })
 }
 
 pub(crate) async fn show_trash_settings(call: Call, Path(project): Path<String>) -> Answer {
-    settings(&call, call.find_project(&project)?.id)
+    respond_with_settings(&call, call.find_project(&project)?.id)
 }
 
 pub(crate) async fn set_trash_settings(
@@ -270,7 +274,7 @@ pub(crate) async fn set_trash_settings(
     call.may(Action::DataClassManage, Scope::Project(project))?;
     call.commit(Command::SetTrashRetention(SetTrashRetention { project, retention_s: body.retention_s }))
         .await?;
-    settings(&call, project)
+    respond_with_settings(&call, project)
 }
 
 async fn protect(mut call: Call, subject: Subject, body: v1::Protection) -> Answer {

@@ -40,7 +40,7 @@ pub(crate) async fn control_vm(
         call.may(Action::ResourceManage, Scope::Project(vm.spec.project))?;
     }
 
-    let command = command(id, action(&call.state, vm, &body)?);
+    let command = command(id, parse_action(&call.state, vm, &body)?);
     if body.action == VmActionKind::Rebuild {
         let root = call.state.root_of(id);
         let replaced = Replaced { vm: Some(id), volumes: root.as_slice(), purges: body.purge };
@@ -55,7 +55,7 @@ pub fn command(vm: VmId, action: VmAction) -> Command {
     Command::ControlVm(Box::new(ControlVm { vm, action }))
 }
 
-fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Problem> {
+fn parse_action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Problem> {
     let mut invalid = Invalid::default();
     invalid.check(
         body.image.is_none() || body.action == VmActionKind::Rebuild,
@@ -93,15 +93,20 @@ fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Probl
         VmActionKind::ConfirmResize => Some(VmAction::ConfirmResize),
         VmActionKind::RevertResize => Some(VmAction::RevertResize),
         VmActionKind::Rebuild => {
-            let own =
-                vm.spec.base_image().ok_or_else(|| Unusable::from("is needed: the VM's disk began blank"));
-            let image = body.image.as_deref().map_or(own, |text| {
-                let image = state.find_image(vm.spec.project, text).map(|image| image.id);
-                image.ok_or_else(|| Unusable::missing("image", text))
-            });
+            let image = match body.image.as_deref() {
+                Some(text) => {
+                    let image = state.find_image(vm.spec.project, text).map(|image| image.id);
+                    image.ok_or_else(|| Unusable::missing("image", text))
+                }
+                None => {
+                    vm.spec.base_image().ok_or_else(|| Unusable::from("is needed: the VM's disk began blank"))
+                }
+            };
             invalid.take("image", image).map(|image| VmAction::Rebuild(image, vm.spec.setup.clone()))
         }
-        VmActionKind::Resize => size(state, vm, body.flavor.as_deref(), &mut invalid).map(VmAction::Resize),
+        VmActionKind::Resize => {
+            requested_size(state, vm, body.flavor.as_deref(), &mut invalid).map(VmAction::Resize)
+        }
     };
 
     invalid.finish()?;
@@ -116,7 +121,8 @@ fn own_group(state: &State, vm: &Vm, allow: &[v1::SecurityRule], invalid: &mut I
 
     let secured = || state.ports_of(vm.id).filter(|(_, port)| !port.options.has_no_port_security);
     let restricts_egress = secured().any(|(_, port)| !port.groups.is_empty());
-    let ports = secured().filter(|(_, port)| port.groups.is_empty() != restricts_egress);
+    // If some ports have groups, the new group joins only those.
+    let ports = secured().filter(|(_, port)| !restricts_egress || !port.groups.is_empty());
     Some(VmAction::AddOwnGroup(Box::new(OwnGroup {
         group: SecurityGroup { rules, restricts_egress, ..SecurityGroup::default() },
         ports: ports.map(|(port, _)| port.id).collect(),
@@ -124,7 +130,7 @@ fn own_group(state: &State, vm: &Vm, allow: &[v1::SecurityRule], invalid: &mut I
     })))
 }
 
-fn size(state: &State, vm: &Vm, flavor: Option<&str>, invalid: &mut Invalid) -> Option<VmSize> {
+fn requested_size(state: &State, vm: &Vm, flavor: Option<&str>, invalid: &mut Invalid) -> Option<VmSize> {
     let text =
         invalid.take("flavor", flavor.ok_or_else(|| Unusable::from(scp_model::texts::needed_term())))?;
     let flavor =

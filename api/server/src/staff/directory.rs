@@ -70,13 +70,19 @@ fn decrypt(client_secret: &str, text: &str) -> Option<String> {
 }
 
 pub(super) fn refusal(problem: Problem) -> Refusal {
-    match problem.code.as_str() {
-        code if code == Code::LoginFailed.text() || code == Code::NotFound.text() => Refusal::Denied,
-        code if code == Code::TooManyLogins.text() => Refusal::Throttled,
-        code if code == Code::TotpRequired.text() || code == Code::TotpRefused.text() => Refusal::WrongCode,
-        _ if problem.detail == texts::directory_password_must_change() => Refusal::PasswordMustChange,
-        code if code == Code::Forbidden.text() => Refusal::Denied,
-        _ => Refusal::Unavailable,
+    let has_code = |code: Code| problem.code == code.text();
+    if has_code(Code::LoginFailed) || has_code(Code::NotFound) {
+        Refusal::Denied
+    } else if has_code(Code::TooManyLogins) {
+        Refusal::Throttled
+    } else if has_code(Code::TotpRequired) || has_code(Code::TotpRefused) {
+        Refusal::WrongCode
+    } else if problem.detail == texts::directory_password_must_change() {
+        Refusal::PasswordMustChange
+    } else if has_code(Code::Forbidden) {
+        Refusal::Denied
+    } else {
+        Refusal::Unavailable
     }
 }
 
@@ -221,10 +227,10 @@ pub(super) async fn finish_oidc(
 
     let secret = &provider.settings.secret.0;
     let token = if secret.is_empty() { None } else { token.and_then(|token| encrypt(secret, &token)) };
-    let (token, lifetime_ms) =
-        token.as_deref().map_or(("", UNCHECKED_LIFETIME_MS), |token| (token, LIFETIME_MS));
+    let lifetime_ms = if token.is_some() { LIFETIME_MS } else { UNCHECKED_LIFETIME_MS };
+    let proof = token.as_deref().unwrap_or_default();
     let expires_at = server.shared.cluster.now().plus_ms(lifetime_ms);
-    Ok(Login { person: person_of(state, &provider, account, token), expires_at, has_code: false })
+    Ok(Login { person: person_of(state, &provider, account, proof), expires_at, has_code: false })
 }
 
 pub(super) async fn recheck(server: &Server, state: &State, person: &Person) -> Result<Person, Refusal> {
@@ -235,6 +241,8 @@ pub(super) async fn recheck(server: &Server, state: &State, person: &Person) -> 
         let now = server.shared.cluster.now();
         let work = async { Connection::open(&provider).await?.recheck(subject, now).await };
         let account = rechecked(&provider, work).await?;
+
+        // The proof of an LDAP login is the time of its password, so a newer password ends the login.
         let current_ms = password_time_ms(&account);
         let of_login_ms = token.parse().unwrap_or(current_ms);
         if current_ms > of_login_ms {

@@ -43,7 +43,12 @@ pub(crate) fn services(
             let current = state.saved_object(object.subject);
             let is_disk = object.kind == SavedKind::Volume
                 && history.entries(subject).iter().all(|entry| entry.backup.item.subject != subject);
-            if wanted.map_or(current.is_none() && !is_disk, |text| history.is_named(subject, text)) {
+            let is_listed = match wanted {
+                Some(text) => history.is_named(subject, text),
+                // The services that still exist are in `objects` already.
+                None => current.is_none() && !is_disk,
+            };
+            if is_listed {
                 objects.insert(subject, current.unwrap_or_else(|| object.clone()));
             }
         }

@@ -20,11 +20,14 @@ const CLOCK_SKEW_S: i64 = 300;
 /// The subjects of the CAs that this server trusts, as an approximation of those that clients trust.
 static ROOTS: LazyLock<BTreeSet<Vec<u8>>> = LazyLock::new(|| {
     let roots = rustls_native_certs::load_native_certs().certs;
-    roots
-        .iter()
-        .filter_map(|root| Some(parse_x509_certificate(root).ok()?.1.subject().as_raw().to_vec()))
-        .collect()
+    let parsed = roots.iter().filter_map(|der| parse(der));
+    parsed.map(|root| root.subject().as_raw().to_vec()).collect()
 });
+
+fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+    let (_rest, certificate) = parse_x509_certificate(der).ok()?;
+    Some(certificate)
+}
 
 pub(crate) fn issued(issued: &Issued) -> v1::IssuedCertificate {
     v1::IssuedCertificate {
@@ -66,9 +69,9 @@ pub(super) fn dns_server(updates: &DnsUpdates) -> String {
 /// self-signed root in the chain.
 fn chain_warnings(chain: &str, now: Timestamp) -> Vec<String> {
     let encoded: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes()).map_while(Result::ok).collect();
-    let all: Vec<_> = encoded.iter().filter_map(|der| Some(parse_x509_certificate(der).ok()?.1)).collect();
+    let certificates: Vec<_> = encoded.iter().filter_map(|der| parse(der)).collect();
     let mut warnings = Vec::new();
-    for (depth, certificate) in all.iter().enumerate() {
+    for (depth, certificate) in certificates.iter().enumerate() {
         let subject = certificate.subject();
         let issuer = certificate.issuer();
         if subject == issuer {
@@ -78,14 +81,16 @@ fn chain_warnings(chain: &str, now: Timestamp) -> Vec<String> {
             break;
         }
 
-        warnings.extend(defect(certificate, now).map(|why| {
-            format!("clients will refuse the chain: {subject} {why}. Get a replacement from the CA")
-        }));
+        if let Some(why) = defect(certificate, now) {
+            warnings.push(format!(
+                "clients will refuse the chain: {subject} {why}. Get a replacement from the CA"
+            ));
+        }
         if ROOTS.contains(issuer.as_raw()) {
             break;
         }
 
-        if all.get(depth + 1).is_none_or(|next| next.subject() != issuer) {
+        if certificates.get(depth + 1).is_none_or(|next| next.subject() != issuer) {
             warnings.push(texts::chain_lacks_issuer_which_not(&issuer).into());
             break;
         }

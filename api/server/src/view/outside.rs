@@ -47,24 +47,7 @@ fn entry(state: &State, number: u64, copy: &OutsideCopy, period: &Period) -> v1:
     let forbidden = if copy.end.is_none() { state.forbids_outside(copy, period.now) } else { None };
     let outside = v1::OutsideCopy {
         number,
-        reason: match copy.place {
-            CopyPlace::FormerServer { .. } | CopyPlace::Server { .. } | CopyPlace::Folder { .. } => {
-                v1::OutsideReason::LeftBehind
-            }
-            CopyPlace::City { .. } | CopyPlace::Project { .. } => v1::OutsideReason::Transferred,
-            CopyPlace::Export { .. } => v1::OutsideReason::Exported,
-            CopyPlace::Vault { .. } => v1::OutsideReason::PartnerBackup,
-            CopyPlace::Target { ref name, .. }
-                if state
-                    .backups
-                    .targets
-                    .get(name)
-                    .is_some_and(|target| state.vault_at(&target.access.location).is_some()) =>
-            {
-                v1::OutsideReason::PartnerBackup
-            }
-            CopyPlace::Target { .. } => v1::OutsideReason::Backup,
-        },
+        reason: reason(state, &copy.place),
         place: copy.place.to_string(),
         on_former_server: matches!(copy.place, CopyPlace::FormerServer { .. }),
         data_class: state.class_of_outside(copy).map(|class| class.to_string()),
@@ -88,6 +71,22 @@ fn entry(state: &State, number: u64, copy: &OutsideCopy, period: &Period) -> v1:
     }
 }
 
+fn reason(state: &State, place: &CopyPlace) -> v1::OutsideReason {
+    match place {
+        CopyPlace::FormerServer { .. } | CopyPlace::Server { .. } | CopyPlace::Folder { .. } => {
+            v1::OutsideReason::LeftBehind
+        }
+        CopyPlace::City { .. } | CopyPlace::Project { .. } => v1::OutsideReason::Transferred,
+        CopyPlace::Export { .. } => v1::OutsideReason::Exported,
+        CopyPlace::Vault { .. } => v1::OutsideReason::PartnerBackup,
+        CopyPlace::Target { name, .. } => {
+            let target = state.backups.targets.get(name);
+            let is_vault = target.is_some_and(|target| state.vault_at(&target.access.location).is_some());
+            if is_vault { v1::OutsideReason::PartnerBackup } else { v1::OutsideReason::Backup }
+        }
+    }
+}
+
 /// Returns a warning for each treaty or GDPR adequacy decision that has ended or ends soon, if data was transferred on its basis.
 pub(crate) fn ending_transfers(
     state: &State,
@@ -101,8 +100,9 @@ pub(crate) fn ending_transfers(
         else {
             continue;
         };
-        for cause in [treaty_ends(state, copy, name, now), decision_ends(state, copy, country, now)] {
-            cause.into_iter().for_each(|cause| *affected.entry((name, cause)).or_default() += 1);
+        let causes = [treaty_ends(state, copy, name, now), decision_ends(state, copy, country, now)];
+        for cause in causes.into_iter().flatten() {
+            *affected.entry((name, cause)).or_default() += 1;
         }
     }
 
@@ -112,16 +112,12 @@ pub(crate) fn ending_transfers(
     affected.into_iter().map(sentence).collect()
 }
 
-fn ends(what: &Text, at: Timestamp, now: Timestamp) -> Option<Text> {
+fn warn_of_end(what: &Text, at: Timestamp, now: Timestamp) -> Option<Text> {
     let day = Day::of(at);
-    if at.since_ms(now) <= WARNING_MS {
-        Some(match at > now {
-            true => terms::ends_on(what, &day),
-            false => scp_client::texts::ended_on(what, &day),
-        })
-    } else {
-        None
+    if at.since_ms(now) > WARNING_MS {
+        return None;
     }
+    Some(if at > now { terms::ends_on(what, &day) } else { scp_client::texts::ended_on(what, &day) })
 }
 
 /// Returns a warning if the treaty that a transferred copy relies on ends soon or has ended. Public data
@@ -129,7 +125,7 @@ fn ends(what: &Text, at: Timestamp, now: Timestamp) -> Option<Text> {
 fn treaty_ends(state: &State, copy: &OutsideCopy, city: &Name, now: Timestamp) -> Option<Text> {
     state.class_of_outside(copy).filter(|class| *class > DataClass::Public)?;
     match state.treaty_with(city) {
-        Some((_, treaty)) => ends(&texts::treaty_with(&city), treaty.until, now),
+        Some((_, treaty)) => warn_of_end(&texts::treaty_with(&city), treaty.until, now),
         None => Some(texts::city_has_left_treaty_with(&city)),
     }
 }
@@ -138,19 +134,19 @@ fn decision_ends(state: &State, copy: &OutsideCopy, country: Country, now: Times
     let LegalBasis::Adequacy { ends: Some(day) } = state.law_in(country).basis else { return None };
     let relies_on_it = state.class_of_outside(copy) >= Some(DataClass::Personal)
         || state.forbids_outside(copy, day.begins()).is_some();
-    if relies_on_it { ends(&texts::adequacy_decision_for(&country), day.begins(), now) } else { None }
+    if relies_on_it { warn_of_end(&texts::adequacy_decision_for(&country), day.begins(), now) } else { None }
 }
 
 pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
     let remedy = texts::have_erased_there_confirm_for().colon(&"scpctl where");
     let forbidden = state.outside_copies().filter(|(_, copy)| state.forbids_outside(copy, now).is_some());
-    if let count @ 1.. = forbidden.count() as u64 {
+    let count = forbidden.count() as u64;
+    if count > 0 {
         let message = texts::where_policy_forbids_city_cannot(&plural(count, Noun::OutsideHolding));
-        let remedy = match state.backups.targets.is_empty() {
-            true => remedy.clone(),
-            false => {
-                texts::in_backup_target(&remedy).colon(&"scpctl backup forget project NAME --from TARGET")
-            }
+        let remedy = if state.backups.targets.is_empty() {
+            remedy.clone()
+        } else {
+            texts::in_backup_target(&remedy).colon(&"scpctl backup forget project NAME --from TARGET")
         };
         out.add("outside_copy_forbidden", message, remedy);
     }

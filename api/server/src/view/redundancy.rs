@@ -57,13 +57,13 @@ pub(crate) fn exposed(
         _ => None,
     };
 
-    let mut all = Vec::new();
+    let mut stops = Vec::new();
     for (node, impact) in losses.filter(|(_, impact)| !impact.loses_quorum) {
         let visible = impact.stops().filter(|(service, _)| is_visible(project_of(*service)));
-        all.extend(visible.map(|(service, stop)| Exposed { node, service, stop: stop.clone() }));
+        stops.extend(visible.map(|(service, stop)| Exposed { node, service, stop: stop.clone() }));
     }
-    all.sort_by_key(Exposed::is_consequence);
-    all
+    stops.sort_by_key(Exposed::is_consequence);
+    stops
 }
 
 pub(super) fn weakest(state: &State, seen: &Seen) -> Option<WeakestNode> {
@@ -82,9 +82,13 @@ pub(super) fn weakest(state: &State, seen: &Seen) -> Option<WeakestNode> {
 /// the cause; a missing replica and a lack of capacity also have warnings.
 pub(super) fn notes(state: &State, seen: &Seen) -> Vec<Text> {
     let mut noted = BTreeSet::new();
-    let causes =
-        seen.exposed.iter().filter(|exposed| !exposed.is_consequence() && noted.insert(exposed.service));
-    let causes: Vec<&Exposed> = causes.collect();
+    let mut causes: Vec<&Exposed> = Vec::new();
+    for exposed in seen.exposed.iter().filter(|exposed| !exposed.is_consequence()) {
+        let is_first_of_service = noted.insert(exposed.service);
+        if is_first_of_service {
+            causes.push(exposed);
+        }
+    }
 
     let note = |Exposed { node, service, stop }: &Exposed| {
         let service = title(state, *service, seen.service_names());
@@ -119,8 +123,8 @@ fn current_replicas<'a>(state: &'a State, status: &'a VolumeStatus) -> impl Iter
 
 /// The members that are up and receive every commit.
 fn current_members(state: &State, status: &DatabaseStatus) -> usize {
-    let is_current = |node: &NodeId| status.primary.or(status.former) == Some(*node);
-    let members = status.members.iter().filter(|(node, member)| member.is_confirmed || is_current(node));
+    let is_primary = |node: &NodeId| status.primary.or(status.former) == Some(*node);
+    let members = status.members.iter().filter(|(node, member)| member.is_confirmed || is_primary(node));
     let members = members.filter(|(_, member)| member.phase != MemberPhase::Failing);
     members.filter(|(node, _)| state.nodes.get(*node).is_some_and(Node::is_up)).count()
 }
@@ -131,7 +135,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
 }
 
 fn warn_of_volumes(state: &State, seen: &Seen, out: &mut Warnings) {
-    let few = state.each::<Volume>().filter_map(|(resource, volume)| {
+    let degraded = state.each::<Volume>().filter_map(|(resource, volume)| {
         let status = state.storage.volumes.get(&resource.id).filter(|status| status.fill.is_none())?;
         let is_new = status.contents == Contents::Untouched
             && state.time.since_ms(resource.created_at) < PLACED_WITHIN_MS;
@@ -145,11 +149,11 @@ fn warn_of_volumes(state: &State, seen: &Seen, out: &mut Warnings) {
         }
     });
 
-    let few: Vec<(String, Text)> = few.collect();
-    let Some((first, _)) = few.first() else { return };
+    let degraded: Vec<(String, Text)> = degraded.collect();
+    let Some((first, _)) = degraded.first() else { return };
 
-    let volumes: Vec<Text> = few.iter().map(|(name, cause)| terms::remark(name, cause)).collect();
-    let count = plural(few.len() as u64, Noun::Volume);
+    let volumes: Vec<Text> = degraded.iter().map(|(name, cause)| terms::remark(name, cause)).collect();
+    let count = plural(degraded.len() as u64, Noun::Volume);
     let message = texts::on_fewer_servers_than_wanted(&count, &named(&volumes));
     let remedy = texts::keep_other_servers_running_fix().colon(&format!("scpctl volume explain {first}"));
     out.add("volume_under_replicated", message, remedy);
@@ -170,7 +174,7 @@ fn cause(state: &State, status: &VolumeStatus) -> Text {
 }
 
 fn warn_of_databases(state: &State, seen: &Seen, out: &mut Warnings) {
-    let few = state.each::<Database>().filter(|(resource, database)| {
+    let degraded = state.each::<Database>().filter(|(resource, database)| {
         let wanted = usize::from(database.members).min(state.nodes.len());
         let status = state.storage.databases.get(&resource.id);
         // Exclude databases that accept no writes, because they get a separate warning.
@@ -178,7 +182,8 @@ fn warn_of_databases(state: &State, seen: &Seen, out: &mut Warnings) {
             && status.is_some_and(|status| current_members(state, status) < wanted)
     });
 
-    let names: Vec<String> = few.map(|(resource, _)| seen.names.of(&resource.name, resource.id)).collect();
+    let names: Vec<String> =
+        degraded.map(|(resource, _)| seen.names.of(&resource.name, resource.id)).collect();
     let Some(first) = names.first() else { return };
 
     let count = plural(names.len() as u64, Noun::Database);

@@ -77,9 +77,10 @@ pub(super) fn has_alert_address(state: &State) -> bool {
 }
 
 pub(super) fn notes(state: &State, seen: &Seen) -> Vec<Text> {
-    let remedy = match state.backups.targets.is_empty() {
-        true => texts::back_up_everything_to_nas().colon(&"scpctl backup target add --help"),
-        false => texts::see_targets().colon(&"scpctl backup target list"),
+    let remedy = if state.backups.targets.is_empty() {
+        texts::back_up_everything_to_nas().colon(&"scpctl backup target add --help")
+    } else {
+        texts::see_targets().colon(&"scpctl backup target list")
     };
 
     let backup_note = |kind: Kind, noun: Noun| {

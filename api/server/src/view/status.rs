@@ -152,10 +152,14 @@ fn notes(state: &State, seen: &Seen) -> Vec<Text> {
     let alone = texts::disks_vms_on_server_only().colon(&"scpctl token create");
     let diverged =
         if seen.nodes_shown() { super::databases::diverged_notes(state, seen.names) } else { Vec::new() };
-    let notes = [super::tunnels::note(state), is_alone.then_some(alone), access::join_approval_note(state)];
-    notes
+    let standing = [
+        super::tunnels::note(state),
+        is_alone.then_some(alone),
+        access::join_approval_note(state),
+        super::encryption::note(state),
+    ];
+    standing
         .into_iter()
-        .chain([super::encryption::note(state)])
         .flatten()
         .chain(super::theft::note(state))
         .chain(super::theft::old_keys_note(state))

@@ -85,7 +85,7 @@ pub(crate) fn stored(object: ResourceId, at: Timestamp, keep_ms: u64, count: usi
 pub(crate) fn in_target(state: &State, partner: &Name, to: Option<Timestamp>) -> Vec<StoredBackup> {
     let Some((name, target)) = state.target_in(partner) else { return Vec::new() };
     let keep_ms = target.settings.retention.span_ms();
-    let mut all = Vec::new();
+    let mut backups = Vec::new();
     for key in state.repositories_of(name) {
         let Some(history) = state.backup_history(&key) else { continue };
         for object in history.objects() {
@@ -96,11 +96,13 @@ pub(crate) fn in_target(state: &State, partner: &Name, to: Option<Timestamp>) ->
             };
             let mut entries = history.intact(object.subject);
             entries.retain(|entry| to.is_none_or(|to| entry.backup.at <= to));
-            all.extend(entries.last().map(|entry| stored(id, entry.backup.at, keep_ms, entries.len())));
+            if let Some(newest) = entries.last() {
+                backups.push(stored(id, newest.backup.at, keep_ms, entries.len()));
+            }
         }
     }
 
-    all
+    backups
 }
 
 /// Merges the backups from a backup target into a vault's listing. They are newer than the vault's own
@@ -152,8 +154,9 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
             .map_or_else(texts::there_no_complete_one_yet, |at| texts::last_complete_one_from(&v1::Time(at)));
 
         let remedy = texts::fix_then().colon(&format!("scpctl backup vault run {partner} --wait"));
-        let last = vault.last_backup.as_ref();
-        if let Some((last, first)) = last.and_then(|run| Some((run, run.failures.first()?))) {
+        if let Some(last) = &vault.last_backup
+            && let Some(first) = last.failures.first()
+        {
             let why = match names {
                 Names::Told => failure(state, first),
                 Names::Withheld => plural(last.failed, Noun::Failure).into(),

@@ -40,8 +40,7 @@ fn deleted_with(state: &State, vm: &Vm) -> Vec<v1::Reference> {
 pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
     let spec = &vm.spec;
     let blank = || v1::Reference { id: String::new(), name: String::new() };
-    let down =
-        vm.placement.and_then(|placement| state.nodes.get(&placement.node)).filter(|node| !node.is_up());
+    let node = vm.placement.and_then(|placement| state.nodes.get(&placement.node));
     v1::Vm {
         id: vm.id.to_string(),
         name: spec.name.to_string(),
@@ -55,7 +54,7 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
             Power::Stopped => v1::Power::Stopped,
         },
         node: vm.placement.map(|placement| node_reference(state, placement.node)),
-        node_down: down.is_some(),
+        node_down: node.is_some_and(|node| !node.is_up()),
         blocked: None,
         epoch: vm.placement.map(|placement| placement.epoch.0),
         placed_at: vm.placement.map(|placement| placement.since.into()),
@@ -128,8 +127,8 @@ fn floating_ip(state: &State, vm: &Vm) -> Option<String> {
 }
 
 fn forwards(state: &State, vm: &Vm) -> Vec<v1::VmForward> {
-    let all = state.ports_of(vm.id).flat_map(|(port, _)| state.forwarded_by(port.id));
-    let shown = all.filter_map(|(floating, forward)| {
+    let forwarded = state.ports_of(vm.id).flat_map(|(port, _)| state.forwarded_by(port.id));
+    let shown = forwarded.filter_map(|(floating, forward)| {
         let address = FloatingIp::of(&floating.spec)?.address?.to_string();
         let port = format!("{}:{}", forward.protocol.word(), forward.number);
         Some(v1::VmForward { address, port, to: forward.to_number })

@@ -157,7 +157,9 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     down_warnings(state, seen, &mut out);
     super::maintenance::warn(state, seen.at, &mut out);
     contacts::warn(state, quorum, seen, &mut out);
-    seen.copies.iter().for_each(|copy| copy_warning(state, *copy, &mut out));
+    for copy in &seen.copies {
+        copy_warning(state, *copy, &mut out);
+    }
 
     node_warnings(state, agreement, &mut out);
     super::tunnels::warn(state, &mut out);
@@ -220,15 +222,17 @@ fn name_of(state: &State, id: NodeId) -> String {
 }
 
 fn no_quorum(state: &State, agreement: &Agreement, seen: &Seen, out: &mut Warnings) {
-    let silent = |id: &&NodeId| {
+    let is_silent = |id: &&NodeId| {
         let counts_as_down = state.nodes.get(*id).is_some_and(|node| !node.is_up());
         counts_as_down || !seen.answers(**id)
     };
 
-    let silent: Vec<String> = agreement.voters.iter().filter(silent).map(|id| name_of(state, *id)).collect();
-    let message = match silent.len() {
-        0 => texts::voters_have_no_quorum(),
-        _ => texts::voters_have_no_quorum_no(&named(&silent)),
+    let silent: Vec<String> =
+        agreement.voters.iter().filter(is_silent).map(|id| name_of(state, *id)).collect();
+    let message = if silent.is_empty() {
+        texts::voters_have_no_quorum()
+    } else {
+        texts::voters_have_no_quorum_no(&named(&silent))
     };
     out.add("no_quorum", message, texts::bring_back_majority_voters().colon(&"scpctl node list --stale"))
         .critical();
@@ -278,12 +282,19 @@ fn down_remedy(state: &State, node: &Node, seen: &Seen) -> Text {
 
     let data = named(&only_here);
     let remove = format!("scpctl node remove {name} --force");
-    match (only_here.is_empty(), is_recent || has_only_replica(state, node.id)) {
-        (true, true) => check.period(),
-        (false, true) => check.then(&texts::only_has_current_data(&name, &data)).period(),
-        (true, false) => check.then(&texts::if_will_never_return_remove().colon(&remove)),
-        (false, false) => check.then(&texts::if_will_never_return_removing(&data).colon(&remove)),
+    if is_recent || has_only_replica(state, node.id) {
+        if only_here.is_empty() {
+            return check.period();
+        }
+        return check.then(&texts::only_has_current_data(&name, &data)).period();
     }
+
+    let removal = if only_here.is_empty() {
+        texts::if_will_never_return_remove()
+    } else {
+        texts::if_will_never_return_removing(&data)
+    };
+    check.then(&removal.colon(&remove))
 }
 
 /// Whether the node has a volume's only replica, in which case `node remove` refuses it.
@@ -356,8 +367,8 @@ fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
 fn image_warnings(state: &State, names: Names, out: &mut Warnings) {
     let held_by = |holders: usize| {
         let stored = state.compute.images.values().filter(|image| image.pending.is_none());
-        let found = stored.filter(move |image: &&Image| image.holders().count() == holders);
-        found.map(|image| names.of(&image.name, image.id)).collect::<Vec<_>>()
+        let matching = stored.filter(move |image: &&Image| image.holders().count() == holders);
+        matching.map(|image| names.of(&image.name, image.id)).collect::<Vec<_>>()
     };
 
     let lost = held_by(0);
@@ -376,15 +387,15 @@ fn image_warnings(state: &State, names: Names, out: &mut Warnings) {
 }
 
 fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
-    let late = |phase: VmPhase, ms: u64| {
-        let late = move |vm: &&Vm| vm.status.phase == phase && state.time.since_ms(vm.status.since) >= ms;
-        state.compute.vms.values().filter(late).collect::<Vec<_>>()
+    let in_phase_for = |phase: VmPhase, ms: u64| {
+        let is_late = move |vm: &&Vm| vm.status.phase == phase && state.time.since_ms(vm.status.since) >= ms;
+        state.compute.vms.values().filter(is_late).collect::<Vec<_>>()
     };
 
     let name = |vm: &Vm| shown.of(&vm.spec.name, vm.id);
     let names = |vms: &[&Vm]| named(&vms.iter().map(|vm| name(vm)).collect::<Vec<_>>());
     let since = |vms: &[&Vm]| vms.iter().map(|vm| vm.status.since).min();
-    let mut pending = late(VmPhase::Pending, PENDING_MS_MAX);
+    let mut pending = in_phase_for(VmPhase::Pending, PENDING_MS_MAX);
     pending.retain(|vm| state.fill_of_vm(vm.id).is_none());
 
     if let Some(first) = pending.first() {
@@ -393,7 +404,7 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
         out.add("vm_pending", message, remedy).since(since(&pending)).critical();
     }
 
-    let crashed = late(VmPhase::Crashed, 0);
+    let crashed = in_phase_for(VmPhase::Crashed, 0);
     if !crashed.is_empty() {
         let message = texts::crashed(&plural(crashed.len() as u64, Noun::Vm), &names(&crashed));
         let remedy = texts::see_them().colon(&"scpctl vm list --phase crashed");
@@ -421,12 +432,12 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
 fn drain_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
     for (node, staying) in &seen.stuck_drains {
         let name = name_of(state, *node);
-        let all = staying.iter().filter_map(|staying| {
+        let reasons = staying.iter().filter_map(|staying| {
             let (kind, unit) = drain::reference(state, staying.unit, seen.names)?;
             let unit = super::impact::with_project(state, staying.unit.subject(), &unit.name, seen.names);
             Some(texts::stays(&kind, &unit, &seen.names.words(&staying.why)))
         });
-        let message = texts::drain_cannot_end(&name, &named(&all.collect::<Vec<_>>()));
+        let message = texts::drain_cannot_end(&name, &named(&reasons.collect::<Vec<_>>()));
         let remedy = texts::free_capacity_elsewhere_or_end().colon(&format!("scpctl node uncordon {name}"));
         out.add("drain_stuck", message, remedy).about(name);
     }

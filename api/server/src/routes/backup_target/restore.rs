@@ -61,10 +61,8 @@ async fn start(mut call: Call, body: v1::BackupRestore, purpose: Purpose) -> Ans
         }
     }
 
-    call.answer(
-        StatusCode::ACCEPTED,
-        &operation_view::operation(&call, call.made(call.state.operations.get(id))?),
-    )
+    let operation = call.made(call.state.operations.get(id))?;
+    call.answer(StatusCode::ACCEPTED, &operation_view::operation(&call, operation))
 }
 
 /// Like [`admit`], but does not deny a backup that a rebuilt city has yet to find, such as that of a project
@@ -126,11 +124,13 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
     let kind = kind.ok_or_else(|| {
         Problem::invalid_field("kind", "is app, vm, db, share or volume; for a restore also project")
     })?;
-    let within = if kind != SavedKind::Project { body.project.as_deref() } else { None };
+
+    let within = if kind == SavedKind::Project { None } else { body.project.as_deref() };
     let (projects, others): (Vec<ProjectId>, Vec<ProjectId>) = catalog::projects(call, within)?
         .into_keys()
         .partition(|project| call.allowed(Action::ResourceManage, Scope::Project(*project)));
     if projects.is_empty() {
+        // Report the missing permission, instead of a missing backup.
         call.may(Action::ResourceManage, others.first().copied().map_or(Scope::City, Scope::Project))?;
     }
 
@@ -144,8 +144,8 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
 
     match purpose {
         Purpose::Return => {
-            overwrites_nothing(call, &point, body)?;
-            is_newest_copy(call, &point, body)?;
+            check_overwrites_nothing(call, &point, body)?;
+            check_is_newest_copy(call, &point, body)?;
         }
         Purpose::Proof if work.project.is_none() => {
             return Err(Problem::new(Code::WrongState, texts::service_deleted_project_cannot_be())
@@ -166,7 +166,11 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
 }
 
 /// Refuses to give a deleted object's name to its backup while the trash has newer data, unless the request chooses a time.
-fn is_newest_copy(call: &Call, point: &RestorePoint<'_>, body: &v1::BackupRestore) -> Result<(), Problem> {
+fn check_is_newest_copy(
+    call: &Call,
+    point: &RestorePoint<'_>,
+    body: &v1::BackupRestore,
+) -> Result<(), Problem> {
     let subject = point.object.subject;
     if body.to.is_some() {
         return Ok(());
@@ -180,7 +184,7 @@ fn is_newest_copy(call: &Call, point: &RestorePoint<'_>, body: &v1::BackupRestor
 }
 
 /// Refuses a restore under the original name that would have to replace data.
-fn overwrites_nothing(
+fn check_overwrites_nothing(
     call: &Call,
     point: &RestorePoint<'_>,
     body: &v1::BackupRestore,

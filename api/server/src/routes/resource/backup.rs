@@ -37,7 +37,7 @@ const KEEP: u16 = 7;
 /// still on Sundays, when weekly backups run.
 const NIGHT_MINUTE: u16 = 2 * 60;
 
-fn every(every: v1::BackupEvery) -> Every {
+fn stored_every(every: v1::BackupEvery) -> Every {
     match every {
         v1::BackupEvery::Hour => Every::Hour,
         v1::BackupEvery::Day => Every::Day,
@@ -87,7 +87,7 @@ impl Served for BackupSchedule {
     }
 
     fn changed(&self, _: &Look<'_>, body: &Self::Change, _: &mut Invalid) -> Option<Spec> {
-        let every = body.every.map_or(self.every, every);
+        let every = body.every.map_or(self.every, stored_every);
         let kept_minute = if every == self.every { self.at_minute } else { usual_minute(every) };
         let at_minute = body.at_minute.unwrap_or(kept_minute);
         let keep = body.keep.unwrap_or(self.keep);
@@ -97,9 +97,11 @@ impl Served for BackupSchedule {
     /// Checks the permission for a change. Backups also protect a project from its own members, so reducing
     /// them needs the same role as creating a schedule.
     fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {
-        let reach = |schedule: &Self| u32::from(schedule.keep) * u32::from(schedule.every.minutes());
-        if after
-            .is_some_and(|after| after.every.minutes() <= self.every.minutes() && reach(after) >= reach(self))
+        let retention_minutes =
+            |schedule: &Self| u32::from(schedule.keep) * u32::from(schedule.every.minutes());
+        if let Some(after) = after
+            && after.every.minutes() <= self.every.minutes()
+            && retention_minutes(after) >= retention_minutes(self)
         {
             return Ok(());
         }
@@ -143,7 +145,10 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
 
     // Check the project's permission too, because whoever chooses the folder and passphrase can read the
     // backups.
-    project.map_or(Ok(()), |project| call.may(Action::ResourceManage, Scope::Project(project)))?;
+    if let Some(project) = project {
+        call.may(Action::ResourceManage, Scope::Project(project))?;
+    }
+
     let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
     let name = invalid.name("name", &body.name);
 
@@ -165,15 +170,15 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
     let id = valid(id);
     let project = valid(project);
     let key = ResourceKey { kind: Kind::BackupSchedule, id };
-    if let Some(there) = call.state.resources.get(&key) {
-        if there.project != Some(project) {
+    if let Some(existing) = call.state.resources.get(&key) {
+        if existing.project != Some(project) {
             return Err(Rejection::IdTaken { subject: Subject::Resource(key) }.into());
         }
-        return call.ok(&shown_as::<BackupSchedule>(&call.state, there));
+        return call.ok(&shown_as::<BackupSchedule>(&call.state, existing));
     }
 
     let schedule = KeyName { project, resource: id };
-    let every = every(body.every);
+    let every = stored_every(body.every);
     let spec = BackupSchedule {
         volume: volume.flatten(),
         every,
@@ -190,7 +195,7 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         has_all_disks: body.all_disks,
     };
 
-    let barred = barred(&call.state, project, &spec);
+    let barred = barred_nodes(&call.state, project, &spec);
     let order = OpenFolder { folder: body.folder, passphrase: body.passphrase, schedule, barred };
     let OpenedFolder { repository, key: secret, wrapped_key } =
         call.cluster().open_backup_folder(order).await?;
@@ -198,12 +203,16 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
     let create = CreateResource { id, name: valid(name), project: Some(project), spec };
     call.commit(Command::CreateResource(Box::new(create))).await?;
 
-    let made = call.state.resources.get(&key);
-    call.created(&shown_as::<BackupSchedule>(&call.state, call.made(made)?))
+    let created = call.made(call.state.resources.get(&key))?;
+    call.created(&shown_as::<BackupSchedule>(&call.state, created))
 }
 
 /// The servers on which the project's policy forbids these backups.
-fn barred(state: &State, project: ProjectId, schedule: &BackupSchedule) -> Vec<(scp_model::NodeId, String)> {
+fn barred_nodes(
+    state: &State,
+    project: ProjectId,
+    schedule: &BackupSchedule,
+) -> Vec<(scp_model::NodeId, String)> {
     let barred = state.nodes.values().filter_map(|candidate| {
         let forbidden = state.forbids_schedule(project, schedule, candidate)?;
         let what = "the backups".to_owned();
@@ -219,17 +228,17 @@ pub(crate) async fn run_backups(
     Path(name): Path<String>,
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
-    let found = call.find_resource(Kind::BackupSchedule, &name, query.project.as_deref())?;
-    let key = found.key();
-    let basis = found.generation;
-    call.may(Action::ResourceManage, scope(found.project))?;
+    let resource = call.find_resource(Kind::BackupSchedule, &name, query.project.as_deref())?;
+    let key = resource.key();
+    let basis = resource.generation;
+    call.may(Action::ResourceManage, scope(resource.project))?;
 
     if let Some(answer) = call.repeated() {
         answer?;
         return shown_again::<BackupSchedule>(&call, key);
     }
 
-    let schedule = BackupSchedule::of(&found.spec).expect("it was looked for among its kind");
+    let schedule = BackupSchedule::of(&resource.spec).expect("it was looked for among its kind");
     let asked_at = Some(call.state.time.max(call.cluster().now()));
     let spec = Spec::BackupSchedule(BackupSchedule { asked_at, ..schedule.clone() });
     let change = ChangeResource { id: key.id, basis, spec };
@@ -247,7 +256,7 @@ pub(crate) async fn list_backups(
     let mut saved: Vec<SavedVolume> =
         saved.into_iter().filter(|saved| is_readable(&call, schedule.project, saved)).collect();
     saved.sort_by_key(|saved| std::cmp::Reverse(saved.at));
-    call.ok(&v1::BackupList { items: saved.iter().map(|backup| shown(backup, &saved)).collect() })
+    call.ok(&v1::BackupList { items: saved.iter().map(|backup| backup_view(backup, &saved)).collect() })
 }
 
 pub(crate) async fn restore_scheduled_backup(
@@ -278,17 +287,13 @@ pub(crate) async fn restore_scheduled_backup(
         started?;
     }
 
-    call.answer(
-        StatusCode::ACCEPTED,
-        &operation_view::operation(&call, call.made(call.state.operations.get(id))?),
-    )
+    let operation = call.made(call.state.operations.get(id))?;
+    call.answer(StatusCode::ACCEPTED, &operation_view::operation(&call, operation))
 }
 
-fn shown(saved: &SavedVolume, all: &[SavedVolume]) -> v1::Backup {
-    // `all` is sorted by time, the newest first.
-    let of_same_time = all[all.partition_point(|other| other.at > saved.at)..]
-        .iter()
-        .take_while(|other| other.at == saved.at);
+fn backup_view(saved: &SavedVolume, newest_first: &[SavedVolume]) -> v1::Backup {
+    let newer = newest_first.partition_point(|other| other.at > saved.at);
+    let of_same_time = newest_first[newer..].iter().take_while(|other| other.at == saved.at);
     v1::Backup {
         set: saved.set.map(|set| v1::BackupSet {
             vm: set.vm.to_string(),

@@ -39,9 +39,12 @@ impl Served for Certificate {
         v1::Certificate {
             host: self.host.clone(),
             acme: self.is_acme,
-            issued: self.issued.as_ref().map(|issued| match self.is_acme {
-                true => certificates::issued(issued),
-                false => certificates::uploaded(issued, state.time),
+            issued: self.issued.as_ref().map(|issued| {
+                if self.is_acme {
+                    certificates::issued(issued)
+                } else {
+                    certificates::uploaded(issued, state.time)
+                }
             }),
             interim: self.is_interim,
             failure: self.failure.as_ref().map(|(_, why)| why.clone()),
@@ -63,10 +66,10 @@ pub(super) async fn inspected(
     let mut unreadable = Invalid::default();
     let request = unreadable.take("chain", formats::as_pem(files.clone()).await);
     let request = unreadable.finish().map(|()| valid(request))?;
-    let found = call.cluster().call(call.cluster().node(), request, QUICK).await?;
+    let parsed = call.cluster().call(call.cluster().node(), request, QUICK).await?;
 
     let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-    let checked = found.map_err(Text::from).and_then(|(issued, hosts)| {
+    let checked = parsed.map_err(Text::from).and_then(|(issued, hosts)| {
         if !hosts.iter().any(|covered| covered == host || Some(covered) == wildcard.as_ref()) {
             return Err(texts::certificate_for_not_for(&hosts.join(", "), &host));
         }
@@ -111,20 +114,21 @@ pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::Certificat
     let mut invalid = Invalid::default();
     let project = call.project_for(Action::ResourceManage, body.project.as_deref()).map_err(Unusable::from);
     let project = invalid.take("project", project).map(|project| project.id);
-    project.map_or(Ok(()), |project| call.may(Action::ResourceManage, Scope::Project(project)))?;
+    if let Some(project) = project {
+        call.may(Action::ResourceManage, Scope::Project(project))?;
+    }
 
     let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
     invalid.take("name", check_host(&host));
 
-    let has_acme = body.files.is_some() || call.state.app_settings().acme.is_some();
-    invalid.check(has_acme, "files", needs_files());
+    let has_source = body.files.is_some() || call.state.app_settings().acme.is_some();
+    invalid.check(has_source, "files", needs_files());
     call.labels = labels::changes(&labels, &mut invalid);
     invalid.finish()?;
 
     let before = call.state.certificate_of(&host).filter(|(resource, _)| resource.project == project);
-    let spec = Spec::Certificate(
-        replacement(&call, &host, body.files.as_ref(), before.map(|(_, certificate)| certificate)).await?,
-    );
+    let previous = before.map(|(_, certificate)| certificate);
+    let spec = Spec::Certificate(replacement(&call, &host, body.files.as_ref(), previous).await?);
 
     let id = before.map_or(valid(id), |(resource, _)| resource.id);
     let name =
@@ -142,6 +146,6 @@ pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::Certificat
     }
 
     let key = ResourceKey { kind: Kind::Certificate, id };
-    let made = call.made(call.state.resources.get(&key))?;
-    call.created_one(Subject::Resource(key), &shown_as::<Certificate>(&call.state, made))
+    let stored = call.made(call.state.resources.get(&key))?;
+    call.created_one(Subject::Resource(key), &shown_as::<Certificate>(&call.state, stored))
 }

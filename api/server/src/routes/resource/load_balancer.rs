@@ -89,18 +89,16 @@ impl Served for LoadBalancer {
 
         for text in &body.remove_members {
             let Some(vm) = invalid.take("remove_members", look.find_vm(text)) else { continue };
-            invalid.check(
-                changed.members.remove(&vm),
-                "remove_members",
-                format!("{text} was not added by name"),
-            );
+            let was_member = changed.members.remove(&vm);
+            invalid.check(was_member, "remove_members", format!("{text} was not added by name"));
         }
-        changed.members.extend(
-            body.add_members.iter().filter_map(|text| invalid.take("add_members", look.find_vm(text))),
-        );
+        for text in &body.add_members {
+            let Some(vm) = invalid.take("add_members", look.find_vm(text)) else { continue };
+            changed.members.insert(vm);
+        }
 
         if let Some(selector) = &body.selector {
-            changed.selector = invalid.take("selector", labels(selector))?;
+            changed.selector = invalid.take("selector", parse_selector(selector))?;
         }
         changed.health_path =
             body.health_path.clone().or(changed.health_path).filter(|path| !path.is_empty());
@@ -119,10 +117,10 @@ impl Served for LoadBalancer {
             }
             Front::Tcp(_) | Front::Private(_) | Front::Closed => {
                 invalid.check(body.staff_only.is_none(), "staff_only", "needs an HTTP load balancer");
-                let is_http =
+                let has_http_settings =
                     !body.add_routes.is_empty() || !body.remove_routes.is_empty() || changed.is_sticky;
                 invalid.check(
-                    !is_http,
+                    !has_http_settings,
                     "protocol",
                     "a TCP load balancer has neither routes nor sticky sessions",
                 );
@@ -148,7 +146,9 @@ fn changed_monitor(before: Monitor, change: &v1::HealthMonitor) -> Monitor {
     }
 }
 
-fn labels(selector: &BTreeMap<String, String>) -> Result<Labels, scp_model::resource::label::LabelError> {
+fn parse_selector(
+    selector: &BTreeMap<String, String>,
+) -> Result<Labels, scp_model::resource::label::LabelError> {
     selector.iter().map(|(key, value)| Ok((Name::new(key)?, LabelValue::try_from(value.clone())?))).collect()
 }
 
@@ -201,15 +201,15 @@ pub(crate) async fn load_balancer_health(
     let resource = call.find_resource(Kind::LoadBalancer, &name, query.project.as_deref())?;
     let balancer = LoadBalancer::of(&resource.spec).expect("it was looked for among its kind");
     let call = &call;
-    let mut asked = Vec::new();
+    let mut checks = Vec::new();
     for vm in call.state.balanced_vms(resource, balancer) {
-        asked.push(async move {
+        checks.push(async move {
             let healthy = is_healthy(call, resource, vm).await;
             v1::MemberHealth { vm: vm_reference(&call.state, vm.id), healthy }
         });
     }
 
-    call.ok(&v1::LoadBalancerHealth { members: join_all(asked).await })
+    call.ok(&v1::LoadBalancerHealth { members: join_all(checks).await })
 }
 
 /// Whether a member passes its health check. `None` if it does not run, or if the result is unknown.
@@ -218,8 +218,10 @@ async fn is_healthy(call: &Call, balancer: &Resource, vm: &Vm) -> Option<bool> {
         return None;
     }
 
-    let at = vm.placement?;
-    let request =
-        GetBackendHealth { pool: pool_name(balancer.key()), backend: member_id(balancer.id, at.epoch) };
-    tokio::time::timeout(QUICK, call.cluster().call(at.node, request, QUICK)).await.ok()?.ok()?
+    let placement = vm.placement?;
+    let request = GetBackendHealth {
+        pool: pool_name(balancer.key()),
+        backend: member_id(balancer.id, placement.epoch),
+    };
+    tokio::time::timeout(QUICK, call.cluster().call(placement.node, request, QUICK)).await.ok()?.ok()?
 }

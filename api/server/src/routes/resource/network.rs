@@ -78,7 +78,10 @@ impl Served for Subnet {
     }
 
     fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {
-        after.filter(|after| *after != self).map_or(Ok(()), |after| after.may_be_made(call))
+        match after {
+            Some(after) if after != self => after.may_be_made(call),
+            Some(_) | None => Ok(()),
+        }
     }
 }
 
@@ -118,21 +121,19 @@ impl Served for Router {
 
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
         let mut router = self.clone();
-        for (field, names) in [("connect", &body.connect), ("disconnect", &body.disconnect)] {
-            for name in names {
-                let network = invalid.take(field, look.find(Kind::Network, name))?;
-                if field == "connect" {
-                    router.networks.insert(network);
-                } else if !router.networks.remove(&network) {
-                    invalid.add(field, format!("{name} is not connected to it"));
-                }
+        for name in &body.connect {
+            let network = invalid.take("connect", look.find(Kind::Network, name))?;
+            router.networks.insert(network);
+            drop_subnet_interfaces(look.state, &mut router, network);
+        }
 
-                // Drop the per-subnet interfaces: from now on, either all of the network's subnets are
-                // connected, or none.
-                for (subnet, _) in look.state.subnets_by_id(network) {
-                    router.options.interfaces.remove(&subnet);
-                }
+        for name in &body.disconnect {
+            let network = invalid.take("disconnect", look.find(Kind::Network, name))?;
+            let was_connected = router.networks.remove(&network);
+            if !was_connected {
+                invalid.add("disconnect", format!("{name} is not connected to it"));
             }
+            drop_subnet_interfaces(look.state, &mut router, network);
         }
 
         for name in &body.disconnect_subnets {
@@ -165,12 +166,19 @@ impl Served for Router {
         if body.disconnect.is_empty() {
             return Ok(());
         }
-        self.networks.difference(&after.networks).try_for_each(|network| is_closed(state, *network))
+        self.networks.difference(&after.networks).try_for_each(|network| check_closed(state, *network))
+    }
+}
+
+/// Drops a router's per-subnet interfaces in a network, so that either all of its subnets are connected, or none.
+fn drop_subnet_interfaces(state: &State, router: &mut Router, network: ResourceId) {
+    for (subnet, _) in state.subnets_by_id(network) {
+        router.options.interfaces.remove(&subnet);
     }
 }
 
 /// Checks that no floating IP or public load balancer leads into a network.
-fn is_closed(state: &State, network: ResourceId) -> Result<(), Problem> {
+fn check_closed(state: &State, network: ResourceId) -> Result<(), Problem> {
     let refusal = |entrance: &Resource, command: String| {
         let network = reference(state, Kind::Network, network).name;
         let name = &entrance.name;

@@ -54,35 +54,35 @@ pub(super) fn rule_shown(state: &State, rule: &Rule) -> v1::SecurityRule {
     v1::SecurityRule { allow: protocol_text(rule.protocol), from: Some(from) }
 }
 
+/// Converts rules to their API form. Two rules that admit all of IPv4 and all of IPv6 become one without a source.
 fn rules_shown(state: &State, rules: &BTreeSet<Rule>) -> Vec<v1::SecurityRule> {
-    let [v4, v6] = everybody();
-    let is_twin = |rule: &Rule| {
-        let of = |range| rules.contains(&Rule { from: Source::Range(range), ..*rule });
-        rule.from == Source::Range(v6) && of(v4)
-    };
-
-    let shown = rules.iter().filter(|rule| !is_twin(rule)).map(|rule| {
-        let is_pair = rules.contains(&Rule { from: Source::Range(v6), ..*rule });
-        let shown = rule_shown(state, rule);
-        if rule.from == Source::Range(v4) && is_pair {
-            v1::SecurityRule { from: None, ..shown }
-        } else {
-            shown
+    let [all_ipv4, all_ipv6] = everybody().map(Source::Range);
+    let mut shown = Vec::new();
+    for rule in rules {
+        let has_twin_from = |from: Source| rules.contains(&Rule { from, ..*rule });
+        if rule.from == all_ipv6 && has_twin_from(all_ipv4) {
+            continue;
         }
-    });
-    shown.collect()
+
+        let mut view = rule_shown(state, rule);
+        if rule.from == all_ipv4 && has_twin_from(all_ipv6) {
+            view.from = None;
+        }
+        shown.push(view);
+    }
+    shown
 }
 
 /// Converts a detailed ingress rule to the simple `Rule` form, in which a source security group covers both
 /// address families. Returns `None` for an egress rule.
-fn plain(rule: &GroupRule) -> Option<Rule> {
+fn simple_rule(rule: &GroupRule) -> Option<Rule> {
     let effect = rule.effect();
     let from = effect.from.group().map_or(effect.from, Source::Group);
     (rule.direction == RuleDirection::Ingress).then_some(Rule { from, ..effect })
 }
 
-fn ingress(group: &SecurityGroup) -> BTreeSet<Rule> {
-    group.rules.iter().copied().chain(group.rules_by_id.values().filter_map(plain)).collect()
+fn ingress_rules(group: &SecurityGroup) -> BTreeSet<Rule> {
+    group.rules.iter().copied().chain(group.rules_by_id.values().filter_map(simple_rule)).collect()
 }
 
 impl Served for SecurityGroup {
@@ -92,10 +92,10 @@ impl Served for SecurityGroup {
 
     fn view(&self, state: &State, resource: &Resource) -> Self::View {
         let users = state.users_of(ResourceKey { kind: Kind::SecurityGroup, id: resource.id });
-        let all = all_rules(resource.id, self);
+        let detailed = all_rules(resource.id, self);
         v1::SecurityGroup {
-            rules: rules_shown(state, &ingress(self)),
-            all_rules: all.iter().map(|(id, rule)| group_rules::rule_view(state, *id, rule)).collect(),
+            rules: rules_shown(state, &ingress_rules(self)),
+            all_rules: detailed.iter().map(|(id, rule)| group_rules::rule_view(state, *id, rule)).collect(),
             admits_members: self.admits_members,
             vm: state.owner_of_group(resource).map(|vm| vm_reference(state, vm)),
             ports: users.filter(|user| user.spec.kind() == Kind::Port).count() as u64,
@@ -105,7 +105,7 @@ impl Served for SecurityGroup {
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
         let added = rules(look, "add", &body.add, invalid)?;
         let removed = rules(look, "remove", &body.remove, invalid)?;
-        let present = ingress(self);
+        let present = ingress_rules(self);
         if let Some(missing) = removed.difference(&present).next() {
             let has_other = present.iter().any(|rule| rule.protocol == missing.protocol);
             let but = if has_other { " from there, but one from elsewhere: say from where" } else { "" };
@@ -114,7 +114,7 @@ impl Served for SecurityGroup {
         let rules = self.rules.difference(&removed).copied().chain(added).collect();
         let admits_members = body.admits_members.unwrap_or(self.admits_members);
         let mut group = Self { rules, admits_members, ..self.clone() };
-        group.rules_by_id.retain(|_, rule| plain(rule).is_none_or(|rule| !removed.contains(&rule)));
+        group.rules_by_id.retain(|_, rule| simple_rule(rule).is_none_or(|rule| !removed.contains(&rule)));
 
         let Some(id) = look.changed else { return Some(Spec::SecurityGroup(group)) };
         group_rules::changed(look, id, group, body, invalid).map(Spec::SecurityGroup)

@@ -34,9 +34,9 @@ pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery
 
     let look = Look::new(&call.state, Some(project));
     let mut invalid = Invalid::default();
-    let from = invalid.take("from", end(&look, &query.from));
-    let to = invalid.take("to", end(&look, &query.to));
-    let payload = invalid.take("packet", payload(&query.packet));
+    let from = invalid.take("from", parse_endpoint(&look, &query.from));
+    let to = invalid.take("to", parse_endpoint(&look, &query.to));
+    let payload = invalid.take("packet", parse_payload(&query.packet));
     invalid.finish()?;
 
     let from = valid(from);
@@ -46,14 +46,17 @@ pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery
     let to_name = query.to.trim();
     let mut packet = query.packet.clone();
 
+    // At a floating IP with port forwards, trace the packet as it arrives at the VM behind that port.
     let own = floating_at(&call.state, to_name).filter(|(resource, _)| resource.project == Some(project));
     if let Some((floating, spec)) = own.filter(|(_, spec)| !spec.forwards.is_empty()) {
-        let is_it =
+        let is_for_packet =
             |forward: &&PortForward| payload.forwardable() == Some((forward.protocol, forward.number));
-        let found = spec.forwards.iter().find(is_it);
-        let vm =
-            found.and_then(|forward| Some((forward, call.state.spec_of::<spec::Port>(forward.port)?.vm?)));
-        let Some((forward, vm)) = vm else { return call.ok(&not_forwarded(floating, &packet)) };
+        let forward = spec.forwards.iter().find(is_for_packet);
+        let vm = forward.and_then(|forward| call.state.spec_of::<spec::Port>(forward.port)?.vm);
+        let (Some(forward), Some(vm)) = (forward, vm) else {
+            return call.ok(&not_forwarded(floating, &packet));
+        };
+
         to = End::Floating(vm);
         payload = Payload::forwarded_to(forward.protocol, forward.to_number);
         packet = format!("{}:{}", forward.protocol.word(), forward.to_number);
@@ -61,11 +64,8 @@ pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery
 
     let trace = call.state.trace(from, to, payload);
     let project = project_reference(&call.state, project).name;
-    call.ok(&shown(
-        &call.state,
-        &trace,
-        &Traced { from: from_name, to: to_name, packet: &packet, project: &project },
-    ))
+    let traced = Traced { from: from_name, to: to_name, packet: &packet, project: &project };
+    call.ok(&trace_view(&call.state, &trace, &traced))
 }
 
 /// The trace request as the user wrote it.
@@ -85,25 +85,27 @@ fn not_forwarded(floating: &Resource, packet: &str) -> v1::NetworkTrace {
 }
 
 /// Resolves an endpoint. An address that belongs to a VM of the project stands for that VM.
-fn end(look: &Look<'_>, text: &str) -> Result<End, Unusable> {
+fn parse_endpoint(look: &Look<'_>, text: &str) -> Result<End, Unusable> {
     let Ok(address) = text.trim().parse::<IpAddr>() else { return look.find_vm(text.trim()).map(End::Vm) };
-    Ok(owner(look, address).unwrap_or(End::Outside(address)))
+    Ok(vm_at(look, address).unwrap_or(End::Outside(address)))
 }
 
-fn owner(look: &Look<'_>, address: IpAddr) -> Option<End> {
+fn vm_at(look: &Look<'_>, address: IpAddr) -> Option<End> {
     let mut ports = look.state.each::<spec::Port>().filter(|(port, _)| port.project == look.project);
     ports.find_map(|(port, spec)| {
         let floating = look.state.derived.resources.floating_of.get(&port.id);
         let floating = floating.and_then(|id| look.state.spec_of::<FloatingIp>(*id)?.address);
-        match floating.map(IpAddr::V4) == Some(address) {
-            true => spec.vm.map(End::Floating),
-            false if spec.addresses.contains(&address) => spec.vm.map(End::Vm),
-            false => None,
+        if floating.map(IpAddr::V4) == Some(address) {
+            spec.vm.map(End::Floating)
+        } else if spec.addresses.contains(&address) {
+            spec.vm.map(End::Vm)
+        } else {
+            None
         }
     })
 }
 
-fn payload(text: &str) -> Result<Payload, String> {
+fn parse_payload(text: &str) -> Result<Payload, String> {
     match spec::protocol(text)? {
         Protocol::Icmp => Ok(Payload::Icmp),
         Protocol::Tcp { first, last } if first == last => Ok(Payload::Tcp(first)),
@@ -116,7 +118,7 @@ fn payload(text: &str) -> Result<Payload, String> {
     }
 }
 
-fn shown(state: &State, trace: &Trace, traced: &Traced<'_>) -> v1::NetworkTrace {
+fn trace_view(state: &State, trace: &Trace, traced: &Traced<'_>) -> v1::NetworkTrace {
     let Traced { from, to, packet, .. } = *traced;
     let mut answer = v1::NetworkTrace {
         is_allowed: false,
@@ -143,7 +145,7 @@ fn shown(state: &State, trace: &Trace, traced: &Traced<'_>) -> v1::NetworkTrace 
         Trace::Allowed { group, rule, node } => {
             answer.is_allowed = true;
             let group = reference(state, Kind::SecurityGroup, *group);
-            let why = format!("security group {} lets {} in at {to}", group.name, told(state, rule));
+            let why = format!("security group {} lets {} in at {to}", group.name, describe_rule(state, rule));
             answer.rule = Some(rule_shown(state, rule));
             answer.security_group = Some(group);
             answer.node = node.map(|node| node_reference(state, node));
@@ -152,9 +154,11 @@ fn shown(state: &State, trace: &Trace, traced: &Traced<'_>) -> v1::NetworkTrace 
         Trace::NoRule { port, node, from: seen_as } => {
             answer.node = node.map(|node| node_reference(state, node));
             let is_guest = state.each::<spec::Port>().any(|(_, spec)| spec.addresses.contains(seen_as));
-            let sender = match is_guest && from.parse::<IpAddr>().is_err() {
-                true => "default".to_owned(),
-                false => format!("{seen_as}/{}", if seen_as.is_ipv4() { 32 } else { 128 }),
+            let sender = if is_guest && from.parse::<IpAddr>().is_err() {
+                "default".to_owned()
+            } else {
+                let prefix = if seen_as.is_ipv4() { 32 } else { 128 };
+                format!("{seen_as}/{prefix}")
             };
 
             let port = reference(state, Kind::Port, *port).name;
@@ -260,15 +264,15 @@ fn no_way(state: &State, why: NoWay, traced: &Traced<'_>) -> String {
 
 fn not_public(vm: &str, packet: &str) -> String {
     let own = format!("no floating IP leads there; give {vm} one: scpctl floating-ip create {vm} --vm {vm}");
-    match packet.contains(':') {
-        true => {
-            format!("{own}; or have one forward that port: scpctl floating-ip forward ADDRESS {packet} {vm}")
-        }
-        false => own,
+    let has_port = packet.contains(':');
+    if has_port {
+        format!("{own}; or have one forward that port: scpctl floating-ip forward ADDRESS {packet} {vm}")
+    } else {
+        own
     }
 }
 
-fn told(state: &State, rule: &Rule) -> String {
+fn describe_rule(state: &State, rule: &Rule) -> String {
     let rule = rule_shown(state, rule);
     match rule.from {
         Some(from) => format!("{} from {from}", rule.allow),

@@ -28,9 +28,15 @@ static TAR_END: [u8; 1024] = [0; 1024];
 const KINDS: [FileKind; 5] =
     [FileKind::Snapshot, FileKind::Index, FileKind::Pack, FileKind::Key, FileKind::Config];
 
+struct ExportedFile {
+    file: RepositoryFile,
+    size: u64,
+    stored_at: Timestamp,
+}
+
 pub(super) struct Export {
     source: Source,
-    files: Vec<(RepositoryFile, u64, Timestamp)>,
+    files: Vec<ExportedFile>,
     to: Option<Timestamp>,
     /// When the newest snapshot was received.
     pub(super) stored_at: Timestamp,
@@ -45,7 +51,7 @@ impl Export {
     ) -> Result<Option<Self>, Problem> {
         let (city, node) = hosted(call, city)?;
         let source = Source { server: call.server.clone(), node, city, view: View::History { to } };
-        let mut files = Vec::new();
+        let mut files: Vec<ExportedFile> = Vec::new();
         let mut stored_at = Timestamp(0);
         let later = if call.state.level < Level::FIFTH { Vec::new() } else { source.directories().await? };
         let later = later.into_iter().map(|directory| RepositoryName::Later(directory, None));
@@ -54,19 +60,20 @@ impl Export {
             for kind in KINDS {
                 let entries = source.list(repository, kind).await?;
                 if kind == FileKind::Snapshot {
+                    // Skip a repository that has no snapshot.
                     let Some(newest) = entries.iter().map(|entry| entry.stored_at).max() else { break };
                     stored_at = stored_at.max(newest);
                 }
 
-                files.extend(
-                    entries
-                        .iter()
-                        .map(|entry| (repository.file(kind, entry.name), entry.size, entry.stored_at)),
-                );
+                files.extend(entries.iter().map(|entry| ExportedFile {
+                    file: repository.file(kind, entry.name),
+                    size: entry.size,
+                    stored_at: entry.stored_at,
+                }));
             }
         }
 
-        let has_recovery = files.iter().any(|(file, ..)| file.repository == RepositoryName::Recovery);
+        let has_recovery = files.iter().any(|exported| exported.file.repository == RepositoryName::Recovery);
         let export = Self { source, files, to, stored_at };
         Ok((has_recovery && export.states() > 0).then_some(export))
     }
@@ -75,18 +82,19 @@ impl Export {
     pub(super) fn states(&self) -> usize {
         self.files
             .iter()
-            .filter(|(file, ..)| {
+            .filter(|ExportedFile { file, .. }| {
                 file.kind == FileKind::Snapshot && file.repository != RepositoryName::Recovery
             })
             .count()
     }
 
     pub(super) fn length(&self) -> u64 {
+        let framing_bytes = (EXPORT_HEADER.len() + TAR_END.len()) as u64;
+        let limit_bytes = if self.to.is_some() { TAR_BLOCK_BYTES } else { 0 };
+        // Each entry has a header block, and contents that are padded to whole blocks.
         let entries =
-            self.files.iter().map(|(_, size, _)| TAR_BLOCK_BYTES + size.next_multiple_of(TAR_BLOCK_BYTES));
-        (EXPORT_HEADER.len() + TAR_END.len()) as u64
-            + self.to.map_or(0, |_| TAR_BLOCK_BYTES)
-            + entries.sum::<u64>()
+            self.files.iter().map(|file| TAR_BLOCK_BYTES + file.size.next_multiple_of(TAR_BLOCK_BYTES));
+        framing_bytes + limit_bytes + entries.sum::<u64>()
     }
 
     pub(super) fn into_stream(self) -> ByteStream {
@@ -94,8 +102,7 @@ impl Export {
         // If a time was requested, add an empty `as-of-TIME` file, which makes the rebuilt city also ignore
         // project backups from after that time.
         let limit = stream::iter(to.map(|to| tar_header(&format!("as-of-{}", to.0), 0, Timestamp(0))));
-        let entries =
-            stream::iter(files).flat_map(move |(file, size, at)| source.clone().tar_entry(file, size, at));
+        let entries = stream::iter(files).flat_map(move |file| source.clone().tar_entry(file));
         constant(EXPORT_HEADER.as_bytes()).chain(limit).chain(entries).chain(constant(&TAR_END)).boxed()
     }
 }
@@ -127,16 +134,16 @@ impl Source {
     }
 
     async fn list(&self, repository: RepositoryName, kind: FileKind) -> Result<Vec<FileEntry>, Problem> {
-        let mut all = Vec::new();
+        let mut entries = Vec::new();
         let mut after = None;
         loop {
             let request = RepositoryRequest::List { repository, kind, view: self.view, after };
             let RepositoryReply::Page { files, next } = self.send(request).await? else {
                 return Err(unexpected());
             };
-            all.extend(files);
+            entries.extend(files);
             if next.is_none() {
-                return Ok(all);
+                return Ok(entries);
             }
             after = next;
         }
@@ -151,7 +158,8 @@ impl Source {
         }
     }
 
-    fn tar_entry(self, file: RepositoryFile, size: u64, stored_at: Timestamp) -> ByteStream {
+    fn tar_entry(self, exported: ExportedFile) -> ByteStream {
+        let ExportedFile { file, size, stored_at } = exported;
         let offsets = stream::iter((0..size).step_by(CHUNK_BYTES));
         let parts = offsets.then(move |offset| self.clone().read(file, size, offset));
         let parts = parts.inspect_err(|error| tracing::warn!(%error, "the export of a hosted vault failed"));

@@ -54,7 +54,8 @@ pub(super) fn check(
     let beside_trash = call.state.without_trash(|takes| Resources { disk_mib: 0, ..takes });
     fits(call, &beside_trash, project, query).map_err(|problem| {
         let without_trash = call.state.without_trash(|takes| takes);
-        fits(call, &without_trash, project, query).map_or(problem, |_| trash_holds_space())
+        let is_blocked_by_trash = fits(call, &without_trash, project, query).is_ok();
+        if is_blocked_by_trash { trash_holds_space() } else { problem }
     })
 }
 
@@ -68,6 +69,8 @@ fn fits(
     let find =
         |name| call.find_resource(Kind::App, name, Some(&project.to_string())).map(|resource| resource.id);
     let resized = query.resized_app.as_deref().map(find).transpose()?.and_then(|id| state.app(id));
+
+    // The instances of a resized application are replaced, so their resources count as free.
     let rooms = state.nodes.values().map(|node| {
         let replaced = resized.iter().flat_map(|app| app.status.instances.values());
         let replaced = replaced.filter(|instance| instance.node == node.id && instance.is_web());
@@ -79,9 +82,11 @@ fn fits(
 
     let size =
         Resources { vcpus: 1, memory_mib: query.database_memory_mib, disk_mib: query.database_storage_mib };
-    let members = if single_server { 1 } else { MEMBERS_MIN }..=MEMBERS;
+    let members_min = if single_server { 1 } else { MEMBERS_MIN };
     if query.database_memory_mib > 0 {
-        rehearsal.place(texts::database(), members, |node| state.member_needs(size, Some(node.id)))?;
+        rehearsal.place(texts::database(), members_min..=MEMBERS, |node| {
+            state.member_needs(size, Some(node.id))
+        })?;
     }
     rehearsal
         .place(texts::share(), 1..=1, |_| Resources { disk_mib: query.share_mib, ..Resources::default() })?;
@@ -90,6 +95,7 @@ fn fits(
         let needs = Resources { memory_mib, ..Resources::default() }.plus(state.sandbox_overhead());
         rehearsal.place(scp_model::texts::instance(), 1..=1, |_| needs)?;
     }
+
     let private_shares = state.level >= Level::FIFTH;
     // Also if no server serves shares: a push then fails at its share, instead of discarding what is written.
     let persistent = true;
@@ -164,13 +170,12 @@ impl Rehearsal<'_> {
             .map(|(node, obstacle)| scp_model::texts::node_with_obstacle(&node.profile.name, obstacle));
 
         let detail = texts::application_not_deployed_too_few(&what);
-        let first = obstacles.iter().find_map(|(node, obstacle)| remedy(self.state, node, obstacle));
-        Err(Problem::new(Code::NoRoom, detail).reason(Text::clauses(&causes.collect::<Vec<_>>())).remedy(
-            first.map_or_else(
-                || texts::have_administrator_add_server().colon(&"scpctl token create"),
-                Text::from,
-            ),
-        ))
+        let reason = Text::clauses(&causes.collect::<Vec<_>>());
+        let advice = match obstacles.iter().find_map(|(node, obstacle)| remedy(self.state, node, obstacle)) {
+            Some(specific) => Text::from(specific),
+            None => texts::have_administrator_add_server().colon(&"scpctl token create"),
+        };
+        Err(Problem::new(Code::NoRoom, detail).reason(reason).remedy(advice))
     }
 }
 

@@ -56,26 +56,24 @@ pub(crate) async fn deploy_package(
 ) -> Answer {
     let operation = workflow::id(&call);
     let package = package_id(&call);
-    let started = call.state.operations.get(operation).and_then(|operation| operation.work.project());
+    let started_in = call.state.operations.get(operation).and_then(|operation| operation.work.project());
+    if let Some(project) = started_in {
+        call.may(Action::ResourceManage, Scope::Project(project))?;
+        if let Some(accepted) = scp_operations::join(&mut call, operation, prefer).await? {
+            return Ok(accepted);
+        }
+        return conclude(&call, &id, project, &body.name).await;
+    }
 
     // If the city cannot store operations yet, detect a retried request by checking whether its package is already in use.
-    let released = || {
-        let archive = call.state.compute.images.get(&package)?;
-        if call.state.archives_in_use().contains(&package) { Some(archive) } else { None }
-    };
-    if let Some(project) = started.or_else(|| Some(released()?.project)) {
+    if let Some(project) = project_that_uses(&call.state, package) {
         call.may(Action::ResourceManage, Scope::Project(project))?;
-        let accepted =
-            if started.is_some() { scp_operations::join(&mut call, operation, prefer).await? } else { None };
-        if accepted.is_none() {
-            stage::remove(&call, &id).await;
-        }
-        return accepted.map_or_else(|| application(&call, project, &body.name), Ok);
+        return conclude(&call, &id, project, &body.name).await;
     }
 
     let staged = stage::fetch(&call, &id).await?;
     let project = staged.project;
-    let (name, flags) = flags(&body)?;
+    let (name, flags) = parse_flags(&body)?;
     let (push, packed) = plan(&call, &staged, &body, flags.clone()).await?;
 
     if let Some(path) = &body.packaged_dump {
@@ -97,8 +95,19 @@ pub(crate) async fn deploy_package(
         return Ok(accepted);
     }
 
-    stage::remove(&call, &id).await;
-    application(&call, project, &body.name)
+    conclude(&call, &id, project, &body.name).await
+}
+
+fn project_that_uses(state: &State, package: ImageId) -> Option<ProjectId> {
+    let archive = state.compute.images.get(&package)?;
+    state.archives_in_use().contains(&package).then_some(archive.project)
+}
+
+/// Removes the staged archive of a finished push, and responds with the application.
+async fn conclude(call: &Call, staged_id: &str, project: ProjectId, name: &str) -> Answer {
+    stage::remove(call, staged_id).await;
+    let app = call.made(call.state.find_resource(Kind::App, Some(project), name))?;
+    call.one(Subject::Resource(app.key()), &shown_as::<App>(&call.state, app))
 }
 
 /// Plans the push and its package. Fails if the city lacks the capacity.
@@ -128,9 +137,11 @@ async fn plan(
         owner.city = capacity::check(call, project, &query)?;
     }
 
-    let mut databases = databases(call, wanted, body)?;
+    let mut databases = databases_to_bind(call, wanted, body)?;
     if call.state.level >= scp_model::Level::FIFTH {
-        databases.iter_mut().for_each(|database| database.stated_users.clone_from(&plan.database_users));
+        for database in &mut databases {
+            database.stated_users.clone_from(&plan.database_users);
+        }
     }
 
     let shares = plan.shares(&owner, before);
@@ -153,7 +164,7 @@ async fn plan(
 }
 
 /// The databases to bind. The first one gets the dump and the stated user.
-fn databases(
+fn databases_to_bind(
     call: &Call,
     wanted: Vec<WantedDatabase>,
     body: &v1::PackageDeploy,
@@ -178,18 +189,16 @@ fn databases(
 
 /// Finds out before a push starts whether it needs a decision of its user.
 pub(crate) fn check_claims(state: &State, project: ProjectId, push: &AppPush) -> Result<(), TakeOver> {
-    let data = ProjectData::new(&all_of::<Volume>(state, project), &all_of::<Database>(state, project));
+    let data = ProjectData::new(
+        &project_resources::<Volume>(state, project),
+        &project_resources::<Database>(state, project),
+    );
     push.claim(find::<App>(state, project, &push.name).as_ref(), &data).map(drop)
 }
 
-fn all_of<T: Served>(state: &State, project: ProjectId) -> Vec<v1::Resource<T::View>> {
+fn project_resources<T: Served>(state: &State, project: ProjectId) -> Vec<v1::Resource<T::View>> {
     let own = state.resources_of(T::KIND).filter(|resource| resource.project == Some(project));
     own.filter_map(|resource| shown_as::<T>(state, resource)).collect()
-}
-
-fn application(call: &Call, project: ProjectId, name: &str) -> Answer {
-    let app = call.made(call.state.find_resource(Kind::App, Some(project), name))?;
-    call.one(Subject::Resource(app.key()), &shown_as::<App>(&call.state, app))
 }
 
 /// Derives the package's id from the request, so that a retry finds its package, and thereby its project.
@@ -222,7 +231,7 @@ async fn store_dump(call: &Call, staged: &Staged, flags: Settings, path: &str) -
     Ok(())
 }
 
-fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
+fn parse_flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
     let mut invalid = Invalid::default();
     let name = invalid.name("name", &body.name);
     let database = body
@@ -279,11 +288,12 @@ fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
         staff_only: body.staff_only.clone(),
         databases: database.map(|database| vec![database]),
         shared: body.shared.as_ref().map(shared),
-        routes: Some(body.routes.clone()).filter(|all| !all.is_empty()),
+        routes: Some(body.routes.clone()).filter(|routes| !routes.is_empty()),
         ..Settings::default()
     };
 
-    Ok((valid(name), flags.validated().map_err(|error| Problem::invalid_field("body", error.message))?))
+    let flags = flags.validated().map_err(|error| Problem::invalid_field("body", error.message))?;
+    Ok((valid(name), flags))
 }
 
 /// Repacks the staged archive into the package format that servers accept, applying the settings in `flags`.
@@ -298,5 +308,6 @@ async fn pack(
     let file_name = staged.file_name.clone();
     let packed = staging.new_file().await?;
     let job = Job::Pack { file_name, flags: Box::new(flags), before: before.map(Box::new), dump };
-    Ok((staging.read(Some(staged.project), job, Some(&staged.file), Some(&packed)).await?, packed))
+    let plan: Plan = staging.read(Some(staged.project), job, Some(&staged.file), Some(&packed)).await?;
+    Ok((plan, packed))
 }

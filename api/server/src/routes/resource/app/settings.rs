@@ -38,9 +38,11 @@ pub(crate) async fn show_app_settings(call: Call) -> Answer {
 
 pub(crate) async fn router_authority(call: Call, Params(query): Params<v1::AuthorityQuery>) -> Answer {
     call.may(Action::CityResourceRead, Scope::City)?;
-    let pem = match query.browsers {
-        true => ask_a_voter(&call, LimitAuthority { domains: town_domains(&call, &query.domains)? }).await?,
-        false => call.cluster().database_authority()?,
+    let pem = if query.browsers {
+        let domains = town_domains(&call, &query.domains)?;
+        ask_a_voter(&call, LimitAuthority { domains }).await?
+    } else {
+        call.cluster().database_authority()?
     };
     Ok(call.stamp(([(header::CONTENT_TYPE, "application/x-pem-file")], pem).into_response()))
 }
@@ -147,8 +149,8 @@ fn set_address(state: &State, settings: &mut AppSettings, text: &str) -> Result<
 }
 
 /// Applies a change to an optional text setting: `None` keeps the previous value, and an empty text clears it.
-fn optional(asked: Option<&str>, before: Option<&str>) -> Option<String> {
-    asked.or(before).filter(|text| !text.is_empty()).map(str::to_owned)
+fn optional(requested: Option<&str>, before: Option<&str>) -> Option<String> {
+    requested.or(before).filter(|text| !text.is_empty()).map(str::to_owned)
 }
 
 fn mail_address(text: &str) -> Result<String, Text> {
@@ -173,11 +175,9 @@ fn set_mail(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &
         let has_options =
             body.mail_oauth.is_some() || body.mail_ca.is_some() || body.mail_rewrite_from.is_some();
         invalid.check(!has_options, "mail_relay", texts::needed_for_other_settings_mail());
-        return invalid.check(
-            body.mail_sender.as_deref().is_none_or(str::is_empty),
-            "mail_relay",
-            texts::needed_for_sender(),
-        );
+        let has_sender = body.mail_sender.as_deref().is_some_and(|sender| !sender.is_empty());
+        invalid.check(!has_sender, "mail_relay", texts::needed_for_sender());
+        return;
     };
 
     let sender = sender.ok_or_else(texts::needed_with_relay).and_then(|sender| mail_address(&sender));
@@ -216,9 +216,7 @@ fn set_sources(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid
 
     for (name, added) in &body.runtimes {
         let Some(name) = invalid.take("runtimes", Name::new(name)) else { continue };
-        let archive = invalid.take("runtimes", added.package.parse::<ImageId>());
-        settings
-            .roots
-            .extend(archive.map(|archive| (name, AddedRoot { archive, is_end_of_life: added.end_of_life })));
+        let Some(archive) = invalid.take("runtimes", added.package.parse::<ImageId>()) else { continue };
+        settings.roots.insert(name, AddedRoot { archive, is_end_of_life: added.end_of_life });
     }
 }

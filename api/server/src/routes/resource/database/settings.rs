@@ -23,10 +23,9 @@ pub(crate) async fn list_database_settings(
     Path(name): Path<String>,
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
-    let found = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
-    call.ok(&shown_as::<Database>(&call.state, found)
-        .map(|database| database.spec.all_settings())
-        .unwrap_or_default())
+    let resource = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
+    let settings = shown_as::<Database>(&call.state, resource).map(|database| database.spec.all_settings());
+    call.ok(&settings.unwrap_or_default())
 }
 
 pub(super) fn change(database: &mut Database, body: &v1::DatabaseChange, invalid: &mut Invalid) {
@@ -38,10 +37,11 @@ pub(super) fn change(database: &mut Database, body: &v1::DatabaseChange, invalid
         let field = format!("settings.{name:.64}");
         let Some(setting) = invalid.take(&field, find(database, name)) else { continue };
         database.settings.remove(setting.name);
-        let value = value.as_ref().map(|text| parse(setting, text, database.resources.memory_mib));
-        database.settings.extend(
-            value.and_then(|value| invalid.take(&field, value)).map(|value| (setting.name.into(), value)),
-        );
+
+        let Some(text) = value else { continue };
+        if let Some(parsed) = invalid.take(&field, parse(setting, text, database.resources.memory_mib)) {
+            database.settings.insert(setting.name.into(), parsed);
+        }
     }
 
     check_memory(database, invalid);
@@ -70,8 +70,8 @@ pub(super) fn change_sort_orders(database: &mut Database, body: &v1::DatabaseCha
 
 fn find(database: &Database, name: &str) -> Result<&'static Setting, String> {
     settings::find(database.engine, name).ok_or_else(|| {
-        let all: Vec<&str> = settings::all(database.engine).iter().map(|setting| setting.name).collect();
-        format!("cannot be set. {} has: {}", database.engine.product(), all.join(", "))
+        let names: Vec<&str> = settings::all(database.engine).iter().map(|setting| setting.name).collect();
+        format!("cannot be set. {} has: {}", database.engine.product(), names.join(", "))
     })
 }
 

@@ -30,9 +30,8 @@ pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> 
         Engine::Postgres => {
             // Reuse the other verifier's salt, because SCRAM sends the client a single salt before the server
             // knows which of the two passwords the client has.
-            let salt =
-                beside.and_then(|verifier| BASE64.decode(verifier.split(['$', ':']).nth(2)?.as_bytes()).ok());
-            scram(password, &salt.unwrap_or_else(|| rand::random::<[u8; 16]>().into()))
+            let salt = beside.and_then(scram_salt).unwrap_or_else(|| rand::random::<[u8; 16]>().into());
+            scram(password, &salt)
         }
         // All MySQL clients support this hash. It is fast to brute-force, which is why the passwords are
         // random.
@@ -44,6 +43,12 @@ pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> 
 pub(super) fn accepts(engine: Engine, stored: &str, password: &str) -> bool {
     verifiers(stored)
         .any(|known| verifier(engine, password, Some(known)).is_ok_and(|verifier| verifier == known))
+}
+
+/// Reads the salt of a verifier, which has the form `SCRAM-SHA-256$ROUNDS:SALT$STORED_KEY:SERVER_KEY`.
+fn scram_salt(verifier: &str) -> Option<Vec<u8>> {
+    let encoded = verifier.split(['$', ':']).nth(2)?;
+    BASE64.decode(encoded.as_bytes()).ok()
 }
 
 /// Computes a SCRAM verifier (RFC 5802). The function in `postgres-protocol` takes no salt.
@@ -79,23 +84,25 @@ pub(super) fn change(
 ) -> Option<()> {
     if let Some(user) = &body.user {
         let verifier = invalid.take("user.password", verifier(database.engine, &user.password, None));
-        database.users.insert(invalid.take("user.name", Name::new(user.name.as_str()))?, verifier?);
+        let name = invalid.take("user.name", Name::new(user.name.as_str()))?;
+        database.users.insert(name, verifier?);
     }
     if let Some(user) = &body.rotate {
         invalid.take("rotate", rotate(database, user))?;
     }
 
-    for (field, user, kept) in
+    // During a rotation, the new verifier is at position 0 and the old one at 1.
+    for (field, user, kept_position) in
         [("finish_rotation", &body.finish_rotation, 0), ("cancel_rotation", &body.cancel_rotation, 1)]
     {
         let Some(user) = user else { continue };
-        let stored = invalid.take(field, stored(database, user))?;
-        let kept = verifiers(stored).nth(kept).unwrap_or(stored).to_owned();
+        let stored = invalid.take(field, stored_verifiers(database, user))?;
+        let kept = verifiers(stored).nth(kept_position).unwrap_or(stored).to_owned();
         *stored = kept;
     }
 
     if let Some(user) = &body.without_user {
-        invalid.take("without_user", stored(database, user))?;
+        invalid.take("without_user", stored_verifiers(database, user))?;
         database.users.retain(|name, _| name.as_str() != user);
     }
 
@@ -133,7 +140,7 @@ pub(super) fn check_bindings(
     }
 }
 
-fn stored<'a>(database: &'a mut Database, user: &str) -> Result<&'a mut String, String> {
+fn stored_verifiers<'a>(database: &'a mut Database, user: &str) -> Result<&'a mut String, String> {
     let user = Name::new(user).map_err(|error| error.to_string())?;
     database
         .users
@@ -143,7 +150,7 @@ fn stored<'a>(database: &'a mut Database, user: &str) -> Result<&'a mut String, 
 
 fn rotate(database: &mut Database, user: &v1::DatabaseUser) -> Result<(), Text> {
     let engine = database.engine;
-    let stored = stored(database, &user.name)?;
+    let stored = stored_verifiers(database, &user.name)?;
     let new = verifier(engine, &user.password, Some(stored))?;
     let present: Vec<&str> = verifiers(stored).collect();
     match present[..] {

@@ -40,7 +40,7 @@ impl DefaultOwner {
 }
 
 /// An SQL expression for any name, whatever the session's encoding and quoting rules are.
-fn name(role: &str) -> String {
+fn sql_text(role: &str) -> String {
     format!(
         "pg_catalog.convert_from(pg_catalog.decode('{}', 'hex'), 'UTF8')",
         HEXLOWER.encode(role.as_bytes())
@@ -50,26 +50,33 @@ fn name(role: &str) -> String {
 /// The statements that precede the dump. They are on one line, so that the dump keeps its line numbers.
 pub(super) fn creation(report: &Report) -> String {
     let roles = &report.roles;
-    let creations = roles.restricted().into_iter().map(|role| format!("scp_restrict_role({})", name(role)));
+    let creations =
+        roles.restricted().into_iter().map(|role| format!("scp_restrict_role({})", sql_text(role)));
     let definitions = roles.definitions().map(|(role, Attributes { inherits, bypasses_row_security })| {
-        format!("scp_define_role({}, {inherits}, {bypasses_row_security})", name(role))
+        format!("scp_define_role({}, {inherits}, {bypasses_row_security})", sql_text(role))
     });
-    let memberships = roles
-        .memberships()
-        .map(|Membership { role, member }| format!("scp_restrict_role({}, {})", name(member), name(role)));
+    let memberships = roles.memberships().map(|Membership { role, member }| {
+        format!("scp_restrict_role({}, {})", sql_text(member), sql_text(role))
+    });
     let settings = report.role_settings.iter().map(|RoleSetting { role, name: setting, values }| {
-        let values: Vec<String> = values.iter().map(|value| name(value)).collect();
-        format!("scp_keep_role_setting({}, {}, ARRAY[{}])", name(role), name(setting), values.join(", "))
+        let values: Vec<String> = values.iter().map(|value| sql_text(value)).collect();
+        format!(
+            "scp_keep_role_setting({}, {}, ARRAY[{}])",
+            sql_text(role),
+            sql_text(setting),
+            values.join(", ")
+        )
     });
     let calls = creations.chain(definitions).chain(memberships).chain(settings);
     let calls = calls.map(|call| format!("SELECT pg_catalog.{call};"));
 
     let defaults = roles.privileges_on_all_tables().into_iter().map(|(role, privileges)| {
+        let on_sequences = if privileges == "SELECT" { "SELECT" } else { "UPDATE" };
         format!(
             "DO $$BEGIN EXECUTE pg_catalog.format('ALTER DEFAULT PRIVILEGES GRANT {privileges} ON TABLES TO %1$I; \
              ALTER DEFAULT PRIVILEGES GRANT {} ON SEQUENCES TO %1$I; ALTER DEFAULT PRIVILEGES GRANT USAGE ON SCHEMAS TO %1$I', {}); END$$;",
-            if privileges == "SELECT" { "SELECT" } else { "UPDATE" },
-            name(role)
+            on_sequences,
+            sql_text(role)
         )
     });
     calls.chain(defaults).collect()

@@ -95,7 +95,8 @@ impl Existing {
                 || self.users.contains(&app.id)
                 || app.spec.databases.iter().any(|bound| bound.database.id == self.id)
         };
-        app.is_some_and(is_user) || self.last_app.is_none() && self.created_for.as_deref() == Some(name)
+        let is_of_unfinished_push = self.last_app.is_none() && self.created_for.as_deref() == Some(name);
+        app.is_some_and(is_user) || is_of_unfinished_push
     }
 
     fn describe(&self, kind: &str) -> String {
@@ -164,20 +165,21 @@ struct Names<'a> {
 }
 
 impl Names<'_> {
-    fn choose(&mut self, kind: &str, wanted: &str, all: &[Existing]) -> String {
-        let own = all.iter().filter(|existing| existing.belongs_to(self.app_name, self.app));
+    fn choose(&mut self, kind: &str, wanted: &str, objects: &[Existing]) -> String {
+        let own = objects.iter().filter(|existing| existing.belongs_to(self.app_name, self.app));
         let own = own.filter(|own| own.name == wanted || is_numbered(&own.name, wanted));
+        // Prefer the wanted name to a numbered one.
         if let Some(own) = own.min_by_key(|own| own.name != wanted) {
             return own.name.clone();
         }
 
-        let find = |name: &str| all.iter().find(|existing| existing.name == name);
+        let find = |name: &str| objects.iter().find(|existing| existing.name == name);
         let Some(namesake) = find(wanted) else { return wanted.into() };
         if namesake.can_be_taken && self.take_over != Some(false) {
             self.namesakes.push(namesake.describe(kind));
             return wanted.into();
         }
-        let mut names = (2..=all.len() + 1).map(|number| numbered(wanted, number));
+        let mut names = (2..=objects.len() + 1).map(|number| numbered(wanted, number));
         names.find(|name| find(name).is_none()).expect("there are more names than other objects")
     }
 }
@@ -194,7 +196,8 @@ impl AppPush {
 
         let program = self.change.program.clone().unwrap_or_default();
         let mut own_share = Owner::new(&self.name, app, None, &program).own_share();
-        if push.shares.remove(&own_share) {
+        let wants_own_share = push.shares.remove(&own_share);
+        if wants_own_share {
             let chosen = names.choose("share", &own_share, &data.volumes);
             let mounted = push.change.mounts.iter_mut().flatten().map(|mount| &mut mount.share);
             for share in mounted.chain(&mut push.change.persistent_share).filter(|share| **share == own_share)
@@ -224,8 +227,8 @@ pub(super) async fn mark_unfinished<T: ResourceKind>(id: &str, app: &str, host: 
 /// Removes the marks of [`mark_unfinished`], once the application uses the objects.
 pub(super) async fn mark_finished(push: &AppPush, host: &dyn Host) -> Result<()> {
     let data = ProjectData::fetch(&push.name, push.project.as_deref(), host).await?;
-    for (collection, all) in [(Volume::PATH, data.volumes), (Database::PATH, data.databases)] {
-        for Existing { id, created_for, .. } in all {
+    for (collection, objects) in [(Volume::PATH, data.volumes), (Database::PATH, data.databases)] {
+        for Existing { id, created_for, .. } in objects {
             if created_for.as_ref() == Some(&push.name) && !host.has_created(&id) {
                 set_label(collection, &id, None, host).await?;
             }

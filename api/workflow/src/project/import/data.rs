@@ -35,11 +35,33 @@ pub async fn own_image(client: &Client, project: &str, name: &str) -> Result<Opt
 
 /// The settings that make a new database behave like the exported one, also in a city with another time zone.
 fn kept_settings(exported: &v1::Database, new: &v1::Database) -> BTreeMap<String, Option<String>> {
-    let zone = exported.default_time_zone.as_deref().unwrap_or(UTC);
-    let name =
-        if exported.default_time_zone != new.default_time_zone { exported.time_zone_setting() } else { None };
-    let zone = name.map(|name| (name.to_owned(), zone.to_owned()));
-    zone.into_iter().chain(exported.settings.clone()).map(|(name, value)| (name, Some(value))).collect()
+    let mut settings = BTreeMap::new();
+    if exported.default_time_zone != new.default_time_zone
+        && let Some(name) = exported.time_zone_setting()
+    {
+        let zone = exported.default_time_zone.as_deref().unwrap_or(UTC);
+        settings.insert(name.to_owned(), Some(zone.to_owned()));
+    }
+
+    // An explicit time zone replaces the default one.
+    settings.extend(exported.settings.clone().into_iter().map(|(name, value)| (name, Some(value))));
+    settings
+}
+
+/// The changes that add the exported logical databases, extensions and users to a new database.
+fn additions(exported: &v1::Database, new: &v1::Database) -> Vec<DatabaseChange> {
+    let mut changes = Vec::new();
+    for database in exported.databases.iter().filter(|database| !new.databases.contains(database)) {
+        changes.push(DatabaseChange { database: Some(database.clone()), ..Default::default() });
+    }
+    for extension in &exported.extensions {
+        changes.push(DatabaseChange { extension: Some(extension.clone()), ..Default::default() });
+    }
+    for name in exported.users.iter().filter(|user| !new.users.contains(user)) {
+        let user = DatabaseUser { name: name.clone(), password: new_password() };
+        changes.push(DatabaseChange { user: Some(user), ..Default::default() });
+    }
+    changes
 }
 
 impl Import<'_> {
@@ -53,7 +75,7 @@ impl Import<'_> {
         }
 
         let image = self.client.get_image(&self.files.provide(Item::Image(source)).await?, None).await?;
-        let Progress::Incomplete(made) = self.progress(Some(image), |image| &image.labels) else {
+        let Progress::Incomplete(imported) = self.progress(Some(image), |image| &image.labels) else {
             return Ok(());
         };
 
@@ -64,7 +86,7 @@ impl Import<'_> {
             min_memory_mib: Some(source.min_memory_mib),
             ..Default::default()
         };
-        self.client.change_image(&made.id, &change).await?;
+        self.client.change_image(&imported.id, &change).await?;
 
         let id = &source.id;
         let name = &source.name;
@@ -72,7 +94,7 @@ impl Import<'_> {
         let annotations = source.annotations.as_ref();
         self.finish(
             Head { collection: "images", id, name, labels, annotations, is_protected: false },
-            &made.id,
+            &imported.id,
         )
         .await
     }
@@ -81,7 +103,7 @@ impl Import<'_> {
     /// deleted.
     pub(super) async fn volume(&self, source: &Resource<v1::Volume>) -> Result<()> {
         let client = self.client;
-        let mut made = match self.progress_of(source).await? {
+        let mut imported = match self.progress_of(source).await? {
             Progress::Missing => {
                 let image = self.files.provide(Item::Volume(source)).await?;
                 let request = v1::VolumeCreate {
@@ -93,24 +115,24 @@ impl Import<'_> {
                 };
                 self.create(source, &request).await?
             }
-            Progress::Incomplete(made) => made,
+            Progress::Incomplete(imported) => imported,
             Progress::Complete => return Ok(()),
         };
 
-        if made.spec.encryption != EncryptionState::Unencrypted {
+        if imported.spec.encryption != EncryptionState::Unencrypted {
             let change = v1::VolumeChange { encrypt: true, ..Default::default() };
-            made = client.change_resource::<v1::Volume>(&made.id, None, &change).await?;
+            imported = client.change_resource::<v1::Volume>(&imported.id, None, &change).await?;
         }
 
-        let copies_data = made.spec.encryption == EncryptionState::Converting || made.spec.flattened;
-        if let Some(base) = made.spec.image.as_ref().filter(|image| copies_data && is_temporary(image))
+        let copies_data = imported.spec.encryption == EncryptionState::Converting || imported.spec.flattened;
+        if let Some(base) = imported.spec.image.as_ref().filter(|image| copies_data && is_temporary(image))
             && let Some(image) = own_image(client, &self.project.id, &base.name).await?
         {
             client.delete_image(&image.id, None).await?;
         }
 
-        wait::volume(self.host, client, &made.id).await?;
-        self.finish(source.into(), &made.id).await
+        wait::volume(self.host, client, &imported.id).await?;
+        self.finish(source.into(), &imported.id).await
     }
 
     pub(super) async fn share(&self, source: &Resource<v1::Volume>) -> Result<()> {
@@ -126,27 +148,27 @@ impl Import<'_> {
             ..Default::default()
         };
 
-        let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
+        let Some(imported) = self.begin(source, &request).await? else { return Ok(()) };
         self.host.say(format!("Importing share {}.", source.name));
-        unpack::fill(&made.id, &self.files.provide(Item::Share(source)).await?, self.host).await?;
-        self.finish(source.into(), &made.id).await
+        unpack::fill(&imported.id, &self.files.provide(Item::Share(source)).await?, self.host).await?;
+        self.finish(source.into(), &imported.id).await
     }
 
     /// Deletes the partly filled share of an earlier attempt. This is the only way to fence that attempt's
     /// unpack job, which could otherwise resume and overwrite complete files.
     async fn discard_interrupted(&self, source: &Resource<v1::Volume>) -> Result<()> {
-        let Progress::Incomplete(made) = self.progress_of(source).await? else { return Ok(()) };
-        if !self.host.has_created(&made.id) {
+        let Progress::Incomplete(imported) = self.progress_of(source).await? else { return Ok(()) };
+        if !self.host.has_created(&imported.id) {
             return Ok(());
         }
 
-        if made.protected {
-            self.client.set_protection(v1::Volume::PATH, &made.id, false).await?;
+        if imported.protected {
+            self.client.set_protection(v1::Volume::PATH, &imported.id, false).await?;
         }
 
         // Fall back to an ordinary deletion, because not every user may bypass the trash.
-        if self.client.delete_for_good(v1::Volume::PATH, &made.id).await.is_err() {
-            self.client.delete_resource::<v1::Volume>(&made.id, None).await?;
+        if self.client.delete_for_good(v1::Volume::PATH, &imported.id).await.is_err() {
+            self.client.delete_resource::<v1::Volume>(&imported.id, None).await?;
         }
 
         Ok(())
@@ -172,47 +194,35 @@ impl Import<'_> {
         };
 
         self.note_passwords(source);
-        let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
+        let Some(imported) = self.begin(source, &request).await? else { return Ok(()) };
         self.host.say(format!("Importing database {name}."));
 
         // On a single server, use one member. Otherwise commits would wait for a replica for ever.
-        let is_alone = client.explain_copies::<v1::Database>(&made.id, None).await?.nodes.len() == 1;
+        let is_alone = client.explain_copies::<v1::Database>(&imported.id, None).await?.nodes.len() == 1;
         let first = DatabaseChange {
             members: is_alone.then_some(1),
             user: Some(owner.clone()),
-            settings: kept_settings(spec, &made.spec),
+            settings: kept_settings(spec, &imported.spec),
             ..Default::default()
         };
 
-        let inner = spec.databases.iter().filter(|database| !made.spec.databases.contains(database));
-        let inner =
-            inner.map(|database| DatabaseChange { database: Some(database.clone()), ..Default::default() });
-
-        let extensions = spec
-            .extensions
-            .iter()
-            .map(|extension| DatabaseChange { extension: Some(extension.clone()), ..Default::default() });
-
-        let users =
-            spec.users.iter().filter(|user| !made.spec.users.contains(user)).map(|name| DatabaseChange {
-                user: Some(DatabaseUser { name: name.clone(), password: new_password() }),
-                ..Default::default()
-            });
-        for change in [first].into_iter().chain(inner).chain(extensions).chain(users).collect::<Vec<_>>() {
-            client.change_resource::<v1::Database>(&made.id, None, &change).await?;
+        let mut changes = vec![first];
+        changes.extend(additions(spec, &imported.spec));
+        for change in changes {
+            client.change_resource::<v1::Database>(&imported.id, None, &change).await?;
         }
 
-        let made = wait::database(self.host, client, &made.id).await?;
+        let imported = wait::database(self.host, client, &imported.id).await?;
         for schema in &spec.databases {
             let item = Item::Dump(source, schema);
-            let login = DatabaseLogin::of(&made, schema, &owner);
+            let login = DatabaseLogin::of(&imported, schema, &owner);
             let file = Dump { file: self.files.provide(item).await?, name: item.path(), ..Dump::default() };
             for setting in dump::load(&login, &file, Purpose::Restore, self.host).await?.refused_settings {
                 self.warn(format!("database {name}: {schema} lacks the setting {setting}"));
             }
         }
 
-        self.finish(source.into(), &made.id).await
+        self.finish(source.into(), &imported.id).await
     }
 
     /// Reports each database user whose password must be set by hand after the import. Users bound to an

@@ -44,14 +44,16 @@ const SLOW_DEADLINE: Duration = Duration::from_secs(120);
 /// The remedy for a missing or expired token. Root on a server needs no login, and may have forgotten the password.
 fn login_remedy(context: &str) -> String {
     let login = format!("scpctl login --context {context}");
-    match rustix::process::geteuid().is_root() && Path::new(SOCKET_PATH).exists() {
-        true => format!("to act as this server's root, add --socket {SOCKET_PATH}. Or log in: {login}"),
-        false => login,
+    let is_root_on_server = rustix::process::geteuid().is_root() && Path::new(SOCKET_PATH).exists();
+    if is_root_on_server {
+        format!("to act as this server's root, add --socket {SOCKET_PATH}. Or log in: {login}")
+    } else {
+        login
     }
 }
 
 /// How the client connects to a node.
-enum Door {
+enum Connection {
     Socket(PathBuf),
     Https(Client),
 }
@@ -136,9 +138,9 @@ impl App {
     }
 
     async fn connect(&self) -> Result<Client> {
-        let client = match self.door()? {
-            Door::Socket(path) => self.over(&path).await?,
-            Door::Https(client) => client,
+        let client = match self.choose_connection()? {
+            Connection::Socket(path) => self.socket_client(&path).await?,
+            Connection::Https(client) => client,
         };
 
         let client = client.with_deadline(self.deadline());
@@ -193,33 +195,43 @@ impl App {
         }
     }
 
-    fn door(&self) -> Result<Door> {
+    fn choose_connection(&self) -> Result<Connection> {
         if let Some(socket) = &self.global.socket {
-            return Ok(Door::Socket(socket.clone()));
+            return Ok(Connection::Socket(socket.clone()));
         }
 
         let store = self.store()?;
         let context = store.find(self.global.context.as_deref())?;
-        let has_token = of_environment("SCP_TOKEN").is_some();
-        match (&self.global.node, context) {
-            (None, Some((name, stored))) if has_token && !stored.nodes.is_empty() => {
-                self.https(&stored.nodes, Some((name, stored)), &store).map(Door::Https)
-            }
-            (None, _) if has_token => Err(CliError::usage("there is a token in SCP_TOKEN, and no node to send it to")
-                .remedy("name one: SCP_NODE=ADDRESS, and the file of the city's authority: SCP_CA=city.pem")),
-            (Some(node), context) => self.https(&[address(node)], context, &store).map(Door::Https),
-            (None, Some((_, Context { socket: Some(socket), .. }))) => Ok(Door::Socket(socket.clone())),
-            (None, Some((name, stored))) => self.https(&stored.nodes, Some((name, stored)), &store).map(Door::Https),
-            (None, None) if Path::new(SOCKET_PATH).exists() => Ok(Door::Socket(SOCKET_PATH.into())),
-            (None, None) => Err(CliError::new(Exit::Usage, "no_context", "scpctl knows no city yet")
-                .because(format!("there is no context in {}", store.path.display()))
-                .remedy(
-                    "log in: scpctl login --node ADDRESS --ca FILE; on a new server create one: scpctl init --city NAME --country CC",
-                )),
+        if let Some(node) = &self.global.node {
+            return self.https_client(&[address(node)], context, &store).map(Connection::Https);
         }
+
+        let has_token = of_environment("SCP_TOKEN").is_some();
+        let has_nodes = context.is_some_and(|(_, stored)| !stored.nodes.is_empty());
+        if has_token && !has_nodes {
+            return Err(CliError::usage("there is a token in SCP_TOKEN, and no node to send it to").remedy(
+                "name one: SCP_NODE=ADDRESS, and the file of the city's authority: SCP_CA=city.pem",
+            ));
+        }
+
+        if let Some((_, stored)) = context {
+            if !has_token && let Some(socket) = &stored.socket {
+                return Ok(Connection::Socket(socket.clone()));
+            }
+            return self.https_client(&stored.nodes, context, &store).map(Connection::Https);
+        }
+
+        if Path::new(SOCKET_PATH).exists() {
+            return Ok(Connection::Socket(SOCKET_PATH.into()));
+        }
+        Err(CliError::new(Exit::Usage, "no_context", "scpctl knows no city yet")
+            .because(format!("there is no context in {}", store.path.display()))
+            .remedy(
+                "log in: scpctl login --node ADDRESS --ca FILE; on a new server create one: scpctl init --city NAME --country CC",
+            ))
     }
 
-    async fn over(&self, socket: &Path) -> Result<Client> {
+    async fn socket_client(&self, socket: &Path) -> Result<Client> {
         self.out.detail(format!("asking scpd on {}", socket.display()));
         // Check the local socket first, to fail immediately with a specific remedy instead of retrying as for
         // a network.
@@ -227,7 +239,12 @@ impl App {
         Ok(Client::unix(socket)?)
     }
 
-    fn https(&self, nodes: &[String], context: Option<(&str, &Context)>, store: &Store) -> Result<Client> {
+    fn https_client(
+        &self,
+        nodes: &[String],
+        context: Option<(&str, &Context)>,
+        store: &Store,
+    ) -> Result<Client> {
         let given = of_environment("SCP_CA").map(|path| login::authority(Path::new(&path))).transpose()?;
         let ca = given.as_deref().or_else(|| context.and_then(|(_, stored)| stored.ca.as_deref())).ok_or_else(|| {
             CliError::new(Exit::Usage, "no_authority", "the city's certificate authority is not known here")
@@ -318,8 +335,8 @@ impl App {
     /// Removes the context that `init` or `join` created on this server, which is useless after `leave`.
     pub fn forget_local_context(&self, city: &str) -> Result<()> {
         let mut store = self.store()?;
-        let mine = store.contexts.contexts.get(city).is_some_and(|context| context.socket.is_some());
-        if mine { store.remove(city) } else { Ok(()) }
+        let is_local = store.contexts.contexts.get(city).is_some_and(|context| context.socket.is_some());
+        if is_local { store.remove(city) } else { Ok(()) }
     }
 }
 

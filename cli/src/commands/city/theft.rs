@@ -36,10 +36,8 @@ pub async fn replace_keys(args: &ReplaceKeys, app: &App) -> Result<()> {
     trust(app, &authority.certificates)?;
     wait::until(app, "the new keys", "scpctl encryption exposure", async || progress(client).await).await?;
 
-    let secret = match client.get_encryption().await?.generation > before.generation {
-        true => ", and a new secret is dealt",
-        false => "",
-    };
+    let has_new_secret = client.get_encryption().await?.generation > before.generation;
+    let secret = if has_new_secret { ", and a new secret is dealt" } else { "" };
     app.out.talk(format!("Every server that is up has a certificate of the new CA{secret}."));
 
     if args.stolen.is_none() {
@@ -94,6 +92,7 @@ pub async fn exposure(app: &App) -> Result<()> {
 
 /// The base64 of the first certificate in a PEM text.
 fn first_body(pem: &str) -> String {
+    // The pieces are the text before the header, the header's label, and the body.
     pem.split("-----").nth(2).unwrap_or(pem).split_whitespace().collect()
 }
 

@@ -233,7 +233,9 @@ fn print_holdings(app: &App, statement: &v1::Where) -> Result<()> {
         }
     }
 
-    statement.warnings.iter().for_each(|warning| app.out.talk(format!("Soon: {warning}.")));
+    for warning in &statement.warnings {
+        app.out.talk(format!("Soon: {warning}."));
+    }
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! `scpctl processing`: the city's GDPR data controller, and the record of processing activities.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use maud::{DOCTYPE, Html, html};
 use scp_client::v1;
@@ -47,42 +47,37 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             };
             app.out.data(&set, |set| format!("{}\n", clean(set.controller.as_deref().unwrap_or(NOT_STATED))))
         }
-        Command::Record { file } => {
-            let write = match file
-                .extension()
-                .and_then(|extension| extension.to_str())
-                .map(str::to_lowercase)
-                .as_deref()
-            {
-                Some("html" | "htm") => page,
-                Some("csv") => csv,
-                _ => {
-                    return Err(CliError::usage(format!(
-                        "{} ends with neither .html nor .csv",
-                        files::shown(file)
-                    ))
-                    .remedy("scpctl processing record record.html"));
-                }
-            };
-
-            let record = app.client().await?.get_processing(app.global.project.as_deref()).await?;
-            files::write_report(file, write(&record))?;
-            app.out.talk(format!("{} is written.", files::shown(file)));
-
-            if record.controller.is_none() {
-                app.out.talk("It names no controller. Set one: scpctl processing controller TEXT");
-            }
-
-            if let Some(activity) = record.activities.iter().find(|activity| activity.purposes.is_none()) {
-                let name = &activity.project.name;
-                app.out.talk(format!(
-                    "Not every project states its purposes: scpctl annotate project {name} --description TEXT"
-                ));
-            }
-
-            Ok(())
-        }
+        Command::Record { file } => write_record(file, app).await,
     }
+}
+
+async fn write_record(file: &Path, app: &App) -> Result<()> {
+    let extension = file.extension().and_then(|extension| extension.to_str()).map(str::to_lowercase);
+    let render = match extension.as_deref() {
+        Some("html" | "htm") => page,
+        Some("csv") => csv,
+        _ => {
+            return Err(CliError::usage(format!("{} ends with neither .html nor .csv", files::shown(file)))
+                .remedy("scpctl processing record record.html"));
+        }
+    };
+
+    let record = app.client().await?.get_processing(app.global.project.as_deref()).await?;
+    files::write_report(file, render(&record))?;
+    app.out.talk(format!("{} is written.", files::shown(file)));
+
+    if record.controller.is_none() {
+        app.out.talk("It names no controller. Set one: scpctl processing controller TEXT");
+    }
+
+    if let Some(activity) = record.activities.iter().find(|activity| activity.purposes.is_none()) {
+        let name = &activity.project.name;
+        app.out.talk(format!(
+            "Not every project states its purposes: scpctl annotate project {name} --description TEXT"
+        ));
+    }
+
+    Ok(())
 }
 
 type Field = (&'static str, fn(&v1::ProcessingActivity) -> String);

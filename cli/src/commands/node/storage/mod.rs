@@ -80,19 +80,19 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             disks.sort_by(|a, b| a.node.name.cmp(&b.node.name));
             app.out.data(&disks, |disks| rows(disks))
         }
-        Command::Add(Add { node, device: None, lvm: None, .. }) => {
-            let devices = client.list_devices(node).await?.items;
-            let unused: Vec<v1::Device> =
-                devices.iter().filter(|device| device.in_use.is_none()).cloned().collect();
-            if unused.is_empty() {
-                app.out.talk(format!("{node} has no unused disk.{}", others(&devices)));
-            }
-            app.out
-                .data(&unused, |unused| if unused.is_empty() { String::new() } else { device_rows(unused) })
-        }
+        Command::Add(Add { node, device: None, lvm: None, .. }) => list_unused(app, client, node).await,
         Command::Add(order) => add(app, client, order).await,
         Command::Remove { node, device } => remove(app, client, node, device).await,
     }
+}
+
+async fn list_unused(app: &App, client: &Client, node: &str) -> Result<()> {
+    let devices = client.list_devices(node).await?.items;
+    let unused: Vec<v1::Device> = devices.iter().filter(|device| device.in_use.is_none()).cloned().collect();
+    if unused.is_empty() {
+        app.out.talk(format!("{node} has no unused disk.{}", others(&devices)));
+    }
+    app.out.data(&unused, |unused| if unused.is_empty() { String::new() } else { device_rows(unused) })
 }
 
 async fn add(app: &App, client: &Client, order: &Add) -> Result<()> {

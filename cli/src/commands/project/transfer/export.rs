@@ -105,26 +105,28 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     description.check_names()?;
     description.require_settled()?;
     contents::require_tools(&description.items())?;
+
     let mut secrets = Secrets { user_data_base64: parts.user_data_base64, ..Secrets::default() };
     secrets.user_data_base64.retain(|name, _| description.vms.iter().any(|vm| vm.name == *name));
     for application in &description.apps {
-        secrets
-            .app_variables
-            .insert(application.name.clone(), client.app_env(&application.id, None).await?.env);
+        let variables = client.app_env(&application.id, None).await?.env;
+        secrets.app_variables.insert(application.name.clone(), variables);
     }
 
     let mut directory = Directory::open(&args.dir, &description.project)?;
     let dumps = Dumps { user: directory.journal.login.clone(), is_direct: args.direct };
-    description
-        .databases
-        .iter_mut()
-        .for_each(|database| database.spec.users.retain(|user| !user.starts_with(&dumps.user)));
+    for database in &mut description.databases {
+        database.spec.users.retain(|user| !user.starts_with(&dumps.user));
+    }
     directory.review_earlier_data(&description, app)?;
     warn_if_running(&description, app);
+
     let downloaded = tokio::select! {
         downloaded = directory.download_all(&description, &dumps, app) => downloaded,
         Ok(()) = tokio::signal::ctrl_c() => Err(CliError::failed("the export was interrupted")),
     };
+
+    // Run every cleanup step even after a failure, and report the first error.
     let pruned = directory.prune_snapshots(&description.items());
     let ended = directory.journal.snapshots.end(&description.project.id, &downloaded, app).await;
     let removed = dumps.remove_user(&description.project.id, app).await;

@@ -37,27 +37,36 @@ pub fn file_name(url: &Url) -> &str {
 }
 
 /// A digest in lower-case hex, with or without `sha256:` or `sha512:` before it.
-fn digest(text: &str) -> Option<String> {
+fn parse_digest(text: &str) -> Option<String> {
     let text = text.trim().to_ascii_lowercase();
     let hex = text.strip_prefix("sha256:").or_else(|| text.strip_prefix("sha512:")).unwrap_or(&text);
     let is_digest = [64, 128].contains(&hex.len()) && hex.bytes().all(|c| c.is_ascii_hexdigit());
     if is_digest { Some(hex.to_owned()) } else { None }
 }
 
+/// Returns the name and the digest in a line of the form `SHA256 (NAME) = DIGEST` or `DIGEST  NAME`.
+fn split_line(line: &str) -> Option<(&str, &str)> {
+    if let Some((start, hex)) = line.rsplit_once(") = ") {
+        let (_, name) = start.split_once('(')?;
+        return Some((name, hex));
+    }
+
+    let (hex, name) = line.trim().split_once([' ', '\t'])?;
+    Some((name, hex))
+}
+
 /// Finds the digest of the file `name` in a checksum file. Accepts the output of `sha256sum`, with or without
 /// `--tag`, or a bare digest.
 fn digest_in(list: &str, name: &str) -> Option<String> {
-    let of_line = |line: &str| {
-        let (listed, hex) = match line.rsplit_once(") = ") {
-            Some((start, hex)) => start.split_once('(').map(|(_, listed)| (listed, hex))?,
-            None => line.trim().split_once([' ', '\t']).map(|(hex, listed)| (listed, hex))?,
-        };
+    let digest_of_line = |line: &str| {
+        let (listed, hex) = split_line(line)?;
+        // `sha256sum` marks a file that it read in binary mode with `*`.
         let listed = listed.trim().trim_start_matches('*').trim_start_matches("./");
-        if listed == name { digest(hex) } else { None }
+        if listed == name { parse_digest(hex) } else { None }
     };
 
     let list = list.trim_start_matches('\u{feff}');
-    list.lines().find_map(of_line).or_else(|| digest(list))
+    list.lines().find_map(digest_of_line).or_else(|| parse_digest(list))
 }
 
 fn failed(url: &Url, error: reqwest::Error) -> CliError {
@@ -74,7 +83,7 @@ async fn get(client: &Client, url: &Url) -> reqwest::Result<Response> {
     client.get(url.clone()).send().await?.error_for_status()
 }
 
-async fn list(client: &Client, url: &Url) -> reqwest::Result<String> {
+async fn fetch_list(client: &Client, url: &Url) -> reqwest::Result<String> {
     let mut response = get(client, url).await?;
     let mut text = Vec::new();
     while text.len() < LIST_BYTES_MAX
@@ -89,35 +98,41 @@ async fn list(client: &Client, url: &Url) -> reqwest::Result<String> {
 /// Returns the file's expected digest. `checksum` is a digest, or the URL or path of a checksum file. If it
 /// is `None`, the usual checksum files beside the download are tried.
 async fn expected_digest(client: &Client, file: &Url, checksum: Option<&str>, app: &App) -> Result<String> {
-    let name = file_name(file);
-    let missing = |what: String| {
-        CliError::usage(what)
-            .remedy("give the checksum from the publisher's page: --checksum SHA256_OR_SHA512")
-    };
+    let Some(checksum) = checksum else { return find_digest_beside(client, file, app).await };
 
-    let Some(checksum) = checksum else {
-        for beside in LISTS.iter().filter_map(|list| file.join(list).ok()) {
-            match list(client, &beside).await.map(|text| digest_in(&text, name)) {
-                Ok(Some(found)) => {
-                    app.out.talk(format!("The checksum is from {} beside the file.", file_name(&beside)));
-                    return Ok(found);
-                }
-                Err(error) if !error.is_status() => return Err(failed(file, error)),
-                Ok(None) | Err(_) => {}
-            }
-        }
-        return Err(missing(format!("there is no checksum of {name} in {} beside it", LISTS.join(", "))));
-    };
-
-    let text = match (digest(checksum), url(checksum)?) {
+    let text = match (parse_digest(checksum), url(checksum)?) {
         (Some(digest), _) => return Ok(digest),
-        (None, Some(url)) => list(client, &url).await.map_err(|error| failed(&url, error))?,
+        (None, Some(url)) => fetch_list(client, &url).await.map_err(|error| failed(&url, error))?,
         (None, None) if Path::new(checksum).is_file() => files::text(Path::new(checksum), LIST_BYTES_MAX)?,
         (None, None) => {
-            return Err(missing("the checksum is not 64 or 128 hex digits, a URL or a file".into()));
+            return Err(no_checksum("the checksum is not 64 or 128 hex digits, a URL or a file".into()));
         }
     };
-    digest_in(&text, name).ok_or_else(|| missing(format!("the list has no SHA-256 or SHA-512 of {name}")))
+
+    let name = file_name(file);
+    digest_in(&text, name).ok_or_else(|| no_checksum(format!("the list has no SHA-256 or SHA-512 of {name}")))
+}
+
+async fn find_digest_beside(client: &Client, file: &Url, app: &App) -> Result<String> {
+    let name = file_name(file);
+    for beside in LISTS.iter().filter_map(|list| file.join(list).ok()) {
+        let list = match fetch_list(client, &beside).await {
+            Ok(list) => list,
+            // A publisher has only some of the lists.
+            Err(error) if error.is_status() => continue,
+            Err(error) => return Err(failed(file, error)),
+        };
+        if let Some(digest) = digest_in(&list, name) {
+            app.out.talk(format!("The checksum is from {} beside the file.", file_name(&beside)));
+            return Ok(digest);
+        }
+    }
+
+    Err(no_checksum(format!("there is no checksum of {name} in {} beside it", LISTS.join(", "))))
+}
+
+fn no_checksum(what: String) -> CliError {
+    CliError::usage(what).remedy("give the checksum from the publisher's page: --checksum SHA256_OR_SHA512")
 }
 
 /// Builds the HTTP client. Without the city's proxy, it follows `https_proxy`.
@@ -162,14 +177,14 @@ pub async fn verified(url: &Url, checksum: Option<&str>, app: &App) -> Result<Na
     }
 
     bar.finish_and_clear();
-    let found = HEXLOWER.encode(&hash.finalize());
-    if found != expected {
+    let received = HEXLOWER.encode(&hash.finalize());
+    if received != expected {
         return Err(CliError::failed(format!(
             "{} does not match its checksum, and is not used",
             file_name(url)
         ))
         .because(format!("expected {expected}"))
-        .because(format!("received {found}"))
+        .because(format!("received {received}"))
         .remedy("repeat the command; if the publisher has replaced the file, give its new checksum"));
     }
 

@@ -77,6 +77,8 @@ fn in_our_order(root: &Command, words: &[&str]) -> Option<String> {
     let line = |head: &[&str], rest: &[&str]| [&["scpctl"][..], head, rest].concat().join(" ");
     let (first, rest) = words.split_first()?;
     let second = rest.first().copied().unwrap_or_default();
+
+    // `security group list` is `security-group list` here.
     if let Some(noun) = root.find_subcommand(format!("{first}-{second}")) {
         return Some(line(&[noun.get_name()], &rest[1..]));
     }
@@ -86,7 +88,9 @@ fn in_our_order(root: &Command, words: &[&str]) -> Option<String> {
             (noun, second, &rest[1..])
         }
         (Some(_), _) => return None,
+        // The verb comes first, as in `get vm`.
         (None, Some(noun)) => (noun, *first, &rest[1..]),
+        // There is only a verb, as in `drain n1`.
         (None, None) => {
             let noun = if is_among(first, "drain|cordon|uncordon") { "node" } else { "vm" };
             (root.find_subcommand(noun)?, *first, rest)
@@ -102,7 +106,7 @@ fn in_our_order(root: &Command, words: &[&str]) -> Option<String> {
     Some(line(&[noun.get_name(), noun.find_subcommand(verb)?.get_name()], rest))
 }
 
-fn tip(error: &clap::Error, typed: &[String]) -> Option<String> {
+fn find_tip(error: &clap::Error, typed: &[String]) -> Option<String> {
     let mut root = Cli::command();
     root.build();
 
@@ -120,9 +124,9 @@ fn tip(error: &clap::Error, typed: &[String]) -> Option<String> {
 
     let refused = error.get(ContextKind::InvalidArg)?.to_string();
     let option = refused.split([' ', '=']).next()?;
-    let found =
+    let row =
         OPTIONS.iter().find(|(pattern, options, _)| begins(&words, pattern) && is_among(option, options));
-    found.map(|(_, _, tip)| (*tip).to_owned())
+    row.map(|(_, _, tip)| (*tip).to_owned())
 }
 
 /// clap's error, with a suggestion of what was meant, if that can be determined.
@@ -133,7 +137,7 @@ pub fn explain_usage(mut error: clap::Error) -> clap::Error {
         error.remove(ContextKind::Suggested);
     }
 
-    if let Some(tip) = tip(&error, &typed) {
+    if let Some(tip) = find_tip(&error, &typed) {
         for guess in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg, ContextKind::Usage] {
             error.remove(guess);
         }

@@ -104,12 +104,12 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
     });
 
     let mut progress = Progress::new(app, format!("VM {id}"));
-    let mut named = id.to_owned();
+    let mut vm_name = id.to_owned();
     loop {
         let vm = poll_vm(client, id, &mut progress).await?;
         if let Some(Some(vm)) = &vm {
             progress.name = format!("VM {}", vm.name);
-            named.clone_from(&vm.name);
+            vm_name.clone_from(&vm.name);
             if goal != Goal::Running || vm.resized_from.is_some() {
                 app.extend_wait(vm.shutdown_timeout_s.unwrap_or(0).into());
             }
@@ -133,7 +133,7 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
                 progress.done();
                 let error =
                     CliError::failed(format!("{} cannot reach the requested state: {why}", progress.name));
-                return Err(print_explanation(app, client, id, &named, error).await);
+                return Err(print_explanation(app, client, id, &vm_name, error).await);
             }
             Some(Verdict::Waiting(what)) => progress.say(&what),
             // No node responds at the moment; the last known status still stands.
@@ -143,28 +143,28 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
         if Instant::now() >= deadline {
             progress.done();
             let error = timeout(app, &format!("{} is {}", progress.name, progress.last));
-            return Err(print_explanation(app, client, id, &named, error).await);
+            return Err(print_explanation(app, client, id, &vm_name, error).await);
         }
 
         pause(&mut watch, deadline).await;
     }
 }
 
-/// Polls once; `None` if the city is unavailable at the moment (a leader is being elected).
+/// Polls once. Returns `None` if the city is unavailable at the moment (a leader is being elected), and `Some(None)` if
+/// the VM does not exist.
 async fn poll_vm(client: &Client, id: &str, progress: &mut Progress<'_>) -> Result<Option<Option<v1::Vm>>> {
-    match client.get_vm(id, None).await {
-        Ok(vm) => Ok(Some(Some(vm))),
-        Err(error) => {
-            let error = CliError::from(error);
-            match error.exit {
-                Exit::NotFound => Ok(Some(None)),
-                Exit::Unavailable => {
-                    progress.say(&error.what);
-                    Ok(None)
-                }
-                _ => Err(error),
-            }
+    let error = match client.get_vm(id, None).await {
+        Ok(vm) => return Ok(Some(Some(vm))),
+        Err(error) => CliError::from(error),
+    };
+
+    match error.exit {
+        Exit::NotFound => Ok(Some(None)),
+        Exit::Unavailable => {
+            progress.say(&error.what);
+            Ok(None)
         }
+        _ => Err(error),
     }
 }
 
@@ -178,12 +178,12 @@ async fn pause(watch: &mut Watch, deadline: Instant) {
 }
 
 /// Prints the output of `scpctl explain` for the VM to stderr, and returns `error`.
-async fn print_explanation(app: &App, client: &Client, id: &str, named: &str, error: CliError) -> CliError {
+async fn print_explanation(app: &App, client: &Client, id: &str, name: &str, error: CliError) -> CliError {
     match client.explain_vm(id, None).await {
         Ok(explanation) => app.out.talk(explain::render(&explanation).trim_end()),
         Err(_) => app.out.detail("there is no explanation of it"),
     }
-    error.remedy(format!("see why: scpctl explain {named}; its console log: scpctl vm log {named}"))
+    error.remedy(format!("see why: scpctl explain {name}; its console log: scpctl vm log {name}"))
 }
 
 /// Waits until a node has released a disk.
@@ -298,7 +298,8 @@ pub async fn migrated(app: &App, client: &Client, id: &str, epoch: u64) -> Resul
     .await
 }
 
-/// [`scp_workflow::wait::until`] for an async closure.
+/// [`scp_workflow::wait::until`] for an async closure. It returns `Ok(Ok(value))` when the wait is over, and
+/// `Ok(Err(progress))` to be called again.
 pub async fn until<T>(app: &App, name: &str, remedy: &str, look: impl AsyncFn() -> Looked<T>) -> Result<T> {
     scp_workflow::wait::until(app, name, remedy, || look()).await
 }

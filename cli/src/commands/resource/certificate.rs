@@ -1,6 +1,9 @@
 //! `scpctl certificate`, and the certificates that are created and deleted with routes.
 
-use std::{io::IsTerminal, path::PathBuf};
+use std::{
+    io::IsTerminal,
+    path::{Path, PathBuf},
+};
 
 use scp_client::{
     input::text,
@@ -59,30 +62,32 @@ pub struct Files {
     pfx_password_file: Option<PathBuf>,
 }
 
+fn read_non_empty(path: &Path) -> Result<Vec<u8>> {
+    let bytes = files::bytes(path, PEM_BYTES_MAX)?;
+    if bytes.trim_ascii().is_empty() {
+        return Err(CliError::usage(format!("{} is empty", files::shown(path))));
+    }
+    Ok(bytes)
+}
+
 impl Files {
     pub fn read(&self) -> Result<Option<CertificateFiles>> {
-        let read = |path: &PathBuf| match files::bytes(path, PEM_BYTES_MAX)? {
-            bytes if bytes.trim_ascii().is_empty() => {
-                Err(CliError::usage(format!("{} is empty", files::shown(path))))
-            }
-            bytes => Ok(bytes),
-        };
-
-        let all = self.certificate.iter().chain(&self.key).map(read).collect::<Result<Vec<_>>>()?;
-        let texts: Vec<_> = all
+        let paths = self.certificate.iter().chain(&self.key);
+        let contents = paths.map(|path| read_non_empty(path)).collect::<Result<Vec<_>>>()?;
+        let pem_texts: Vec<_> = contents
             .iter()
             .map(|bytes| text::decode(bytes).ok().filter(|text| text.contains("-----BEGIN")))
             .collect();
 
         let empty = CertificateFiles::default();
-        Ok(match &texts[..] {
+        Ok(match &pem_texts[..] {
             [] => None,
             // Send the chain and the key as separate fields, so that `--key` wins over a key in the certificate's file.
             [Some(chain), Some(key)] if self.key.is_some() => {
                 Some(CertificateFiles { chain: chain.clone(), key: key.clone(), ..empty })
             }
             _ => {
-                let encoded = all.iter().map(|bytes| data_encoding::BASE64.encode(bytes)).collect();
+                let encoded = contents.iter().map(|bytes| data_encoding::BASE64.encode(bytes)).collect();
                 Some(CertificateFiles { encoded, password: self.password()?, ..empty })
             }
         })
@@ -117,8 +122,7 @@ impl Shown for Certificate {
     const CREATE: &str = "certificate set HOST --certificate FILE --key FILE";
 
     fn columns(&self) -> [String; 3] {
-        let is_issued = self.issued.is_some() && !self.interim;
-        let state = match (is_issued, &self.failure) {
+        let state = match (is_issued(self), &self.failure) {
             (true, None) => "issued",
             (true, Some(_)) => "renewal failed",
             (false, None) => "pending",
@@ -164,7 +168,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             };
             let set = app.client().await?.create_resource::<Certificate>(&order).await?;
             warn(set.spec.issued.as_ref(), app);
-            app.out.data(&if app.global.wait { issued(&set, app).await? } else { set }, show)
+            let certificate = if app.global.wait { issued(&set, app).await? } else { set };
+            app.out.data(&certificate, show)
         }
         Command::Console { remove: true, .. } => {
             app.client().await?.delete_console_certificate().await?;
@@ -195,42 +200,48 @@ async fn set_console(request: &v1::ConsoleCertificateSet, app: &App) -> Result<C
     }
 
     let what = format!("the certificate of {}", set.host);
-    let found = wait::until(app, &what, "scpctl certificate console", async || {
-        let found = client.console_certificate().await?;
-        Ok(if is_order_over(&found) { Ok(found) } else { Err("being ordered".into()) })
+    let certificate = wait::until(app, &what, "scpctl certificate console", async || {
+        let certificate = client.console_certificate().await?;
+        Ok(if is_order_over(&certificate) { Ok(certificate) } else { Err("being ordered".into()) })
     })
     .await?;
-    check_order(&found, "the servers", &format!("scpctl certificate console {}", found.host)).map(|()| found)
+    check_order(&certificate, "the servers", &format!("scpctl certificate console {}", certificate.host))?;
+    Ok(certificate)
 }
 
 /// Waits until ACME has issued the certificate for the city's domain, or has failed.
 pub async fn wildcard_issued(app: &App) -> Result<v1::AppSettings> {
     let client = app.client().await?;
-    let found = wait::until(app, "the wildcard certificate", "scpctl app settings", async || {
-        let found = client.app_settings().await?;
-        let is_over = found.acme_wildcard.as_ref().is_none_or(is_order_over);
-        Ok(if is_over { Ok(found) } else { Err("being ordered".into()) })
+    let settings = wait::until(app, "the wildcard certificate", "scpctl app settings", async || {
+        let settings = client.app_settings().await?;
+        let is_over = settings.acme_wildcard.as_ref().is_none_or(is_order_over);
+        Ok(if is_over { Ok(settings) } else { Err("being ordered".into()) })
     })
     .await?;
 
-    match found.acme_wildcard.as_ref().and_then(|wildcard| wildcard.failure.as_ref()) {
-        None => Ok(found),
-        Some(why) => Err(CliError::failed(format!("ACME issued no certificate for *.{}", found.domain))
+    match settings.acme_wildcard.as_ref().and_then(|wildcard| wildcard.failure.as_ref()) {
+        None => Ok(settings),
+        Some(why) => Err(CliError::failed(format!("ACME issued no certificate for *.{}", settings.domain))
             .because(why)
             .remedy("correct the cause, then: scpctl app settings set --acme-wildcard --wait")),
     }
 }
 
+fn is_issued(certificate: &Certificate) -> bool {
+    certificate.issued.is_some() && !certificate.interim
+}
+
 fn is_order_over(certificate: &Certificate) -> bool {
-    certificate.issued.is_some() && !certificate.interim || certificate.failure.is_some()
+    is_issued(certificate) || certificate.failure.is_some()
 }
 
 /// Fails if the certificate's ACME order has failed. For the error's remedy, `target` is the address that the
 /// host name must resolve to, and `command` retries the order.
 fn check_order(certificate: &Certificate, target: &str, command: &str) -> Result<()> {
     let host = &certificate.host;
-    let is_issued = certificate.issued.is_some() && !certificate.interim;
-    if !is_issued && let Some(why) = &certificate.failure {
+    if !is_issued(certificate)
+        && let Some(why) = &certificate.failure
+    {
         return Err(CliError::failed(format!("ACME issued no certificate for {host}"))
             .because(why)
             .remedy(format!("check that the name resolves to {target}, then: {command} --wait")));
@@ -246,7 +257,10 @@ pub fn host(route: &str) -> String {
     }
 }
 
-async fn all<T: v1::ResourceKind>(project: Option<&Reference>, app: &App) -> Result<Vec<Resource<T>>> {
+async fn list_in_project<T: v1::ResourceKind>(
+    project: Option<&Reference>,
+    app: &App,
+) -> Result<Vec<Resource<T>>> {
     let query =
         v1::ListQuery { project: project.map(|project| project.id.clone()), ..v1::ListQuery::default() };
     let client = app.client().await?;
@@ -254,7 +268,7 @@ async fn all<T: v1::ResourceKind>(project: Option<&Reference>, app: &App) -> Res
 }
 
 pub async fn of_project(project: Option<&Reference>, app: &App) -> Result<Vec<Resource<Certificate>>> {
-    all(project, app).await
+    list_in_project(project, app).await
 }
 
 /// Waits until ACME has issued the certificate, or has failed.
@@ -262,26 +276,28 @@ pub async fn issued(set: &Resource<Certificate>, app: &App) -> Result<Resource<C
     let client = app.client().await?;
     let host = &set.spec.host;
     let remedy = format!("scpctl certificate show {}", set.name);
-    let found = wait::until(app, &format!("the certificate of {host}"), &remedy, async || {
-        let found = client.get_resource::<Certificate>(&set.id, None).await?;
-        Ok(if is_order_over(&found.spec) { Ok(found) } else { Err("being ordered".into()) })
+    let certificate = wait::until(app, &format!("the certificate of {host}"), &remedy, async || {
+        let certificate = client.get_resource::<Certificate>(&set.id, None).await?;
+        Ok(if is_order_over(&certificate.spec) { Ok(certificate) } else { Err("being ordered".into()) })
     })
     .await?;
-    check_order(&found.spec, "the router", &format!("scpctl certificate set {host}")).map(|()| found)
+    check_order(&certificate.spec, "the router", &format!("scpctl certificate set {host}"))?;
+    Ok(certificate)
 }
 
 pub async fn delete_if_unused(name: &str, project: Option<&Reference>, app: &App) -> Result<()> {
-    let Some(found) =
-        of_project(project, app).await?.into_iter().find(|certificate| certificate.spec.host == name)
-    else {
+    let certificates = of_project(project, app).await?;
+    let Some(certificate) = certificates.into_iter().find(|certificate| certificate.spec.host == name) else {
         return Ok(());
     };
 
-    let of_apps = all::<v1::App>(project, app).await?.into_iter().flat_map(|app| app.spec.routes);
-    let of_balancers =
-        all::<LoadBalancer>(project, app).await?.into_iter().flat_map(|balancer| balancer.spec.routes);
+    let of_apps = list_in_project::<v1::App>(project, app).await?.into_iter().flat_map(|app| app.spec.routes);
+    let of_balancers = list_in_project::<LoadBalancer>(project, app)
+        .await?
+        .into_iter()
+        .flat_map(|balancer| balancer.spec.routes);
     if !of_apps.chain(of_balancers).any(|route| host(&route) == name) {
-        app.client().await?.delete_resource::<Certificate>(&found.id, None).await?;
+        app.client().await?.delete_resource::<Certificate>(&certificate.id, None).await?;
         app.out.talk(format!("The certificate of {name} is deleted."));
     }
 

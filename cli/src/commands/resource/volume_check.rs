@@ -39,14 +39,17 @@ pub(super) fn conversion(volume: &Volume) -> Option<String> {
 }
 
 pub(super) fn details(volume: &Volume) -> impl Iterator<Item = (&'static str, String)> {
-    let old: Vec<&str> = volume
+    let qcow2_nodes: Vec<&str> = volume
         .replicas
         .iter()
         .filter(|replica| is_qcow2(replica))
         .map(|replica| replica.node.name.as_str())
         .collect();
-    let unconverted =
-        if old.is_empty() { None } else { Some(format!("on {} (not converted yet)", old.join(", "))) };
+    let unconverted = if qcow2_nodes.is_empty() {
+        None
+    } else {
+        Some(format!("on {} (not converted yet)", qcow2_nodes.join(", ")))
+    };
 
     let rows = [
         ("without checksums", unconverted),
@@ -89,18 +92,7 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
 
     app.out.data(&after, super::show)?;
     if let Some(damaged) = by_node(&after.spec, |replica| replica.damaged_blocks) {
-        let why = format!("volume {name} has damaged blocks that no reachable replica has intact: {damaged}");
-        let wait = if is_clone(&after.spec) {
-            "Repeat the check first: an image's repair can take minutes. "
-        } else {
-            ""
-        };
-
-        let remedy = format!(
-            "{wait}Bring back its other replicas, or restore a backup. Otherwise an administrator can give these blocks up: \
-             scpctl volume zero-damaged {name}"
-        );
-        return Err(CliError::failed(why).remedy(remedy));
+        return Err(damage_error(&after.spec, name, &damaged));
     }
 
     if let Some(replica) = after.spec.replicas.iter().find(is_pending) {
@@ -113,15 +105,28 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
         .saturating_sub(sum(&before.spec, |replica| replica.repaired_blocks));
     let is_compared = compare(app, name, &after.id).await?;
     app.out.talk(format!("All replicas match their checksums. Blocks repaired: {repaired}."));
-    app.out.talk(match is_compared {
-        true => "The replicas in sync are identical.",
-        false => {
+    if is_compared {
+        app.out.talk("The replicas in sync are identical.");
+    } else {
+        app.out.talk(
             "The replicas were not compared, and an image under them may be unchecked. Repeat the check after the \
-             upgrade to 0.5."
-        }
-    });
+             upgrade to 0.5.",
+        );
+    }
 
     Ok(())
+}
+
+fn damage_error(volume: &Volume, name: &str, damaged: &str) -> CliError {
+    let why = format!("volume {name} has damaged blocks that no reachable replica has intact: {damaged}");
+    let repeat_first =
+        if is_clone(volume) { "Repeat the check first: an image's repair can take minutes. " } else { "" };
+
+    let remedy = format!(
+        "{repeat_first}Bring back its other replicas, or restore a backup. Otherwise an administrator can give these blocks up: \
+         scpctl volume zero-damaged {name}"
+    );
+    CliError::failed(why).remedy(remedy)
 }
 
 fn is_clone(volume: &Volume) -> bool {

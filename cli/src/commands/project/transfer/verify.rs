@@ -87,7 +87,7 @@ fn open(dir: &Path, name: &str) -> Result<File> {
     File::open(&path).map_err(|error| CliError::file(&path, &error))
 }
 
-fn text(dir: &Path, name: &str) -> Result<String> {
+fn read_text(dir: &Path, name: &str) -> Result<String> {
     let file = open(dir, name)?;
     let mut text = String::new();
     if file.metadata().is_ok_and(|metadata| metadata.len() > TEXT_BYTES_MAX) {
@@ -97,24 +97,24 @@ fn text(dir: &Path, name: &str) -> Result<String> {
     Ok(text)
 }
 
-fn listed_text(dir: &Path, name: &str, checksums: &Checksums) -> Result<String> {
-    let text = text(dir, name)?;
+fn read_listed_text(dir: &Path, name: &str, checksums: &Checksums) -> Result<String> {
+    let text = read_text(dir, name)?;
     let is_intact = checksums.get(name) == Some(&checksums::of_bytes(text.as_bytes()));
     if is_intact { Ok(text) } else { Err(damaged(name)) }
 }
 
 /// Reads the export's signed checksum list. The signature is verified with the CA certificate `authority`, or
 /// else with the certificate in the export.
-fn signed_list(dir: &Path, authority: Option<&str>) -> Result<(v1::ExportStatement, Checksums)> {
+fn read_signed_list(dir: &Path, authority: Option<&str>) -> Result<(v1::ExportStatement, Checksums)> {
     let authority = match authority {
         Some(given) => given.to_owned(),
-        None => text(dir, AUTHORITY)?,
+        None => read_text(dir, AUTHORITY)?,
     };
     let said =
-        signed::verify(&text(dir, SIGNATURE)?, &authority).map_err(|error| refused(SIGNATURE, error))?;
+        signed::verify(&read_text(dir, SIGNATURE)?, &authority).map_err(|error| refused(SIGNATURE, error))?;
     let Said::Export(statement) = said else { return Err(refused(SIGNATURE, "it is not about an export")) };
 
-    let list = text(dir, CHECKSUMS)?;
+    let list = read_text(dir, CHECKSUMS)?;
     if checksums::of_bytes(list.as_bytes()) != statement.checksums {
         return Err(refused(CHECKSUMS, "it is not the list that the city signed"));
     }
@@ -122,7 +122,7 @@ fn signed_list(dir: &Path, authority: Option<&str>) -> Result<(v1::ExportStateme
     Ok((*statement, checksums::parse(&list).map_err(|why| refused(CHECKSUMS, why))?))
 }
 
-fn description(text: &str) -> Result<Description> {
+fn parse_description(text: &str) -> Result<Description> {
     #[derive(serde::Deserialize)]
     struct Head {
         format: u32,
@@ -142,52 +142,65 @@ fn description(text: &str) -> Result<Description> {
     Ok(description)
 }
 
+/// Opens a listed file, and reads it to its end to verify its checksum.
+fn open_intact(dir: &Path, name: &str, checksums: &Checksums, out: Out) -> Result<(File, Identity)> {
+    let file = open(dir, name)?;
+    let identity = Identity::of(&file).map_err(|error| refused(name, error))?;
+    if identity.size_bytes > IMAGE_BYTES_MAX {
+        return Err(refused(name, format!("it has more than {}", bytes(IMAGE_BYTES_MAX))));
+    }
+
+    let checksum = checksums::of_file(&file, out).map_err(|error| refused(name, error))?;
+    if checksum != checksums[name] {
+        return Err(damaged(name));
+    }
+    Ok((file, identity))
+}
+
 impl Verified {
     /// Reads and verifies an export. The files of the objects listed in `without` are not read.
     pub fn read(dir: &Path, authority: Option<&str>, without: &[String], out: Out) -> Result<Self> {
         fs::read_dir(dir).map_err(|error| CliError::file(dir, &error))?;
         if !dir.join(SIGNATURE).exists() {
-            return Err(match dir.join(UNFINISHED).exists() {
-                true => CliError::failed(format!("the export in {} is unfinished", dir.display()))
-                    .remedy("repeat the command that exported it, which continues"),
-                false => CliError::usage(format!("{} has no export: {SIGNATURE} is missing", dir.display())),
-            });
+            if dir.join(UNFINISHED).exists() {
+                return Err(CliError::failed(format!("the export in {} is unfinished", dir.display()))
+                    .remedy("repeat the command that exported it, which continues"));
+            }
+            return Err(CliError::usage(format!("{} has no export: {SIGNATURE} is missing", dir.display())));
         }
 
-        let (statement, checksums) = signed_list(dir, authority)?;
-        let mut description = description(&listed_text(dir, DESCRIPTION, &checksums)?)?;
+        let (statement, checksums) = read_signed_list(dir, authority)?;
+        let mut description = parse_description(&read_listed_text(dir, DESCRIPTION, &checksums)?)?;
         if description.project.id != statement.project.id {
             return Err(refused(DESCRIPTION, "it describes another project than the city signed for"));
         }
 
         // Drop the parser's message, because it could quote a secret.
-        let secrets = serde_json::from_str(&listed_text(dir, SECRETS, &checksums)?)
+        let secrets = serde_json::from_str(&read_listed_text(dir, SECRETS, &checksums)?)
             .map_err(|error| refused(SECRETS, format!("line {} is not valid", error.line())))?;
-        let paths =
-            |description: &Description| description.items().into_iter().map(Item::path).collect::<Vec<_>>();
-        let mut wanted = checksums.clone();
-        for path in paths(&description) {
-            wanted.remove(&path).ok_or_else(|| refused(&path, format!("{CHECKSUMS} does not list it")))?;
+
+        // The list must name each object's file, even that of an object that is left out.
+        let mut other_files = checksums.clone();
+        for path in description.items().into_iter().map(Item::path) {
+            if other_files.remove(&path).is_none() {
+                return Err(refused(&path, format!("{CHECKSUMS} does not list it")));
+            }
         }
-        without.iter().try_for_each(|object| description.leave_out(object))?;
+        for object in without {
+            description.leave_out(object)?;
+        }
 
         let mut identities = BTreeMap::new();
-        let items = description.items().into_iter().map(|item| (item.path(), Some(item)));
-        for (name, item) in wanted.into_keys().map(|name| (name, None)).chain(items) {
-            item.iter().for_each(|_| out.talk(format!("Verifying {name}")));
-            let mut file = open(dir, &name)?;
-            let identity = Identity::of(&file).map_err(|error| refused(&name, error))?;
-            if identity.size_bytes > IMAGE_BYTES_MAX {
-                return Err(refused(&name, format!("it has more than {}", bytes(IMAGE_BYTES_MAX))));
-            }
-            if checksums::of_file(&file, out).map_err(|error| refused(&name, error))? != checksums[&name] {
-                return Err(damaged(&name));
-            }
-
-            if let Some(item) = item {
-                let checked = file.rewind().and_then(|()| check_contents(item, &file, &dir.join(&name)));
-                checked.map_err(|error| refused(&name, error))?;
-            }
+        for name in other_files.into_keys() {
+            let (_, identity) = open_intact(dir, &name, &checksums, out)?;
+            identities.insert(name, identity);
+        }
+        for item in description.items() {
+            let name = item.path();
+            out.talk(format!("Verifying {name}"));
+            let (mut file, identity) = open_intact(dir, &name, &checksums, out)?;
+            file.rewind().map_err(|error| refused(&name, error))?;
+            check_contents(item, &file, &dir.join(&name)).map_err(|error| refused(&name, error))?;
             identities.insert(name, identity);
         }
 
@@ -207,10 +220,10 @@ impl Verified {
     pub fn file(&self, item: Item<'_>) -> Result<PathBuf> {
         let name = item.path();
         let identity = Identity::of(&open(&self.dir, &name)?).map_err(|error| refused(&name, error))?;
-        match self.identities.get(&name) == Some(&identity) {
-            true => Ok(self.dir.join(name)),
-            false => Err(refused(&name, "it changed after it was verified")),
+        if self.identities.get(&name) != Some(&identity) {
+            return Err(refused(&name, "it changed after it was verified"));
         }
+        Ok(self.dir.join(name))
     }
 }
 
@@ -225,38 +238,39 @@ fn check_contents(item: Item<'_>, file: &File, path: &Path) -> io::Result<()> {
         Item::Share(_) => share_tar::check(file),
         Item::Dump(database, _) => {
             let engine = if database.spec.engine == "mysql" { Engine::MariaDb } else { Engine::Postgres };
-            let options = dump::Options { engine, only: None, is_edited: false, owner: None };
-            let (checked, killed) =
-                with_limit(Limit::PROGRESS, || dump::translate(path, &options, &mut io::sink()));
-            if let Some(error) = killed {
-                return Err(error);
-            }
-
-            checked.map(drop).map_err(|error| match error {
-                DumpError::Command { line, name } => {
-                    io::Error::other(format!("line {line} has the client command {name}"))
-                }
-                DumpError::NoPgRestore(_) => {
-                    io::Error::other("it needs pg_restore: apt install postgresql-client")
-                }
-                DumpError::Archive(why) => io::Error::other(why),
-                DumpError::Read(error) if error.raw_os_error().is_some() => error,
-                DumpError::Read(_)
-                | DumpError::Write(_)
-                | DumpError::Truncated { .. }
-                | DumpError::MissingEnding { .. }
-                | DumpError::Empty
-                | DumpError::TooLong { .. }
-                | DumpError::OtherEngine(_)
-                | DumpError::Databases(_)
-                | DumpError::SeveralFiles(_)
-                | DumpError::Packed { .. } => {
-                    io::Error::other(format!("it is not a complete dump of one {} database", engine.name()))
-                }
-            })
+            check_dump(path, engine)
         }
         Item::Package(_) | Item::Built(_) => Ok(()),
     }
+}
+
+fn check_dump(path: &Path, engine: Engine) -> io::Result<()> {
+    let options = dump::Options { engine, only: None, is_edited: false, owner: None };
+    let (checked, killed) = with_limit(Limit::PROGRESS, || dump::translate(path, &options, &mut io::sink()));
+    if let Some(error) = killed {
+        return Err(error);
+    }
+
+    checked.map(drop).map_err(|error| match error {
+        DumpError::Command { line, name } => {
+            io::Error::other(format!("line {line} has the client command {name}"))
+        }
+        DumpError::NoPgRestore(_) => io::Error::other("it needs pg_restore: apt install postgresql-client"),
+        DumpError::Archive(why) => io::Error::other(why),
+        DumpError::Read(error) if error.raw_os_error().is_some() => error,
+        DumpError::Read(_)
+        | DumpError::Write(_)
+        | DumpError::Truncated { .. }
+        | DumpError::MissingEnding { .. }
+        | DumpError::Empty
+        | DumpError::TooLong { .. }
+        | DumpError::OtherEngine(_)
+        | DumpError::Databases(_)
+        | DumpError::SeveralFiles(_)
+        | DumpError::Packed { .. } => {
+            io::Error::other(format!("it is not a complete dump of one {} database", engine.name()))
+        }
+    })
 }
 
 fn check_qcow2(file: &File, size_bytes_max: u64) -> io::Result<()> {
@@ -264,13 +278,15 @@ fn check_qcow2(file: &File, size_bytes_max: u64) -> io::Result<()> {
     if file.read_exact_at(&mut header, 0).is_err() || !header.starts_with(QCOW2_MAGIC) {
         return Err(io::Error::other("it is not in the format qcow2"));
     }
+
+    // The header has the backing file's offset at byte 8, and the disk's size at byte 24.
     let [_, backing_file, _, size_bytes] = header.as_chunks::<8>().0 else { unreachable!("it has 32 bytes") };
     if *backing_file != [0; 8] {
         return Err(io::Error::other("it refers to a backing file"));
     }
 
-    match u64::from_be_bytes(*size_bytes) > size_bytes_max {
-        true => Err(io::Error::other(format!("its disk is larger than {}", bytes(size_bytes_max)))),
-        false => Ok(()),
+    if u64::from_be_bytes(*size_bytes) > size_bytes_max {
+        return Err(io::Error::other(format!("its disk is larger than {}", bytes(size_bytes_max))));
     }
+    Ok(())
 }

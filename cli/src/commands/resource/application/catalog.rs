@@ -64,9 +64,11 @@ pub async fn publish(args: &Publish, app: &App) -> Result<()> {
     let source = find(&args.name, app).await?;
     let release = settled_release(&source)?;
     let spec = &source.spec;
+
     let query = v1::AppPackageQuery { release: Some(release), ..Default::default() };
     let stored = save(client.app_package(&source.id, &query), push::temporary_file()?).await?;
     let mut package = Package::open(stored.path())?;
+
     let commands = [&spec.program.command, &spec.program.build_command, &spec.program.release_command];
     let commands: Vec<&String> =
         commands.into_iter().flatten().chain(spec.cron.values().map(|job| &job.command)).collect();
@@ -80,7 +82,9 @@ pub async fn publish(args: &Publish, app: &App) -> Result<()> {
         keep: args.keep.clone(),
     })?;
     app.out.talk(format!("Release {release} of {}: {}.", source.name, count(package.file_count(), "file")));
-    summary(&omitted).iter().for_each(|line| app.out.talk(format!("  left out, {line}")));
+    for line in summary(&omitted) {
+        app.out.talk(format!("  left out, {line}"));
+    }
     for command in commands {
         app.out.talk(format!("  with the command: {command}"));
     }
@@ -88,11 +92,13 @@ pub async fn publish(args: &Publish, app: &App) -> Result<()> {
         "Offer it to every user of this city, and of cities whose treaty allows apps?",
         args.yes,
     )?;
+
     let file = push::temporary_file()?;
     package.write(&[], file.as_file())?;
     let project = source.project.as_ref().map(|project| project.id.clone());
     let about = v1::PackageUpload { name: source.name.clone(), project, runtime: false };
     let package = push::upload(file.path(), &about, app).await?.id;
+
     let description = match &args.description {
         Some(given) => given.clone(),
         None => {
@@ -141,9 +147,9 @@ async fn written_paths(source: &Application, app: &App) -> Result<Vec<String>> {
 
 fn summary(omitted: &[Omitted]) -> Vec<String> {
     let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    omitted
-        .iter()
-        .for_each(|omitted| by_reason.entry(omitted.reason.as_str()).or_default().push(&omitted.path));
+    for file in omitted {
+        by_reason.entry(file.reason.as_str()).or_default().push(&file.path);
+    }
 
     let mut lines = Vec::new();
     for (reason, paths) in by_reason {
@@ -155,9 +161,12 @@ fn summary(omitted: &[Omitted]) -> Vec<String> {
 }
 
 pub async fn unpublish(name: &str, app: &App) -> Result<()> {
-    let found = find(name, app).await?;
-    app.client().await?.unpublish_app(&found.id).await?;
-    app.out.talk(format!("{} is not in the catalog. Copies that were installed keep running.", found.name));
+    let application = find(name, app).await?;
+    app.client().await?.unpublish_app(&application.id).await?;
+    app.out.talk(format!(
+        "{} is not in the catalog. Copies that were installed keep running.",
+        application.name
+    ));
     Ok(())
 }
 
@@ -186,19 +195,18 @@ pub async fn list(app: &App) -> Result<()> {
     let client = app.client().await?;
     let mut entries = client.catalog().await?.entries;
 
-    let mut treaties = match client.is_for_another_city() {
-        true => Vec::new(),
-        false => {
-            collect(v1::ListQuery::default(), |query| client.list_resources::<v1::Treaty>(query)).await?
-        }
+    let mut treaties = if client.is_for_another_city() {
+        Vec::new()
+    } else {
+        collect(v1::ListQuery::default(), |query| client.list_resources::<v1::Treaty>(query)).await?
     };
     treaties.retain(|treaty| {
         treaty.spec.phase == v1::TreatyPhase::InForce && treaty.spec.questions.contains(&v1::Question::Apps)
     });
 
-    let ask = async |city: &str| client.clone().with_city(city).catalog().await;
-    let answers = join_all(treaties.iter().map(|treaty| ask(&treaty.name))).await;
-    let mut silent = None;
+    let catalog_of = async |city: &str| client.clone().with_city(city).catalog().await;
+    let answers = join_all(treaties.iter().map(|treaty| catalog_of(&treaty.name))).await;
+    let mut last_failure = None;
     for (treaty, answer) in treaties.iter().zip(answers) {
         let city = &treaty.name;
         match answer {
@@ -207,7 +215,7 @@ pub async fn list(app: &App) -> Result<()> {
                 catalog.entries.into_iter().map(|entry| v1::CatalogEntry { city: city.clone(), ..entry }),
             ),
             Err(error) => {
-                silent = Some(
+                last_failure = Some(
                     CliError::new(
                         Exit::Unavailable,
                         "cities_missing",
@@ -221,7 +229,7 @@ pub async fn list(app: &App) -> Result<()> {
     }
 
     app.out.data(&entries, |entries| rows(entries))?;
-    silent.map_or(Ok(()), Err)
+    last_failure.map_or(Ok(()), Err)
 }
 
 /// Checks the downloaded package's digest before anything is created. The server checks it only for another
@@ -247,8 +255,8 @@ fn check_digest(package: &Path, digest: &str) -> Result<()> {
 
 pub async fn install(args: &Install, app: &App) -> Result<()> {
     let client = app.client().await?;
-    let own = client.status().await?.city;
-    let (city, name) = args.entry.split_once(':').unwrap_or((&own, &args.entry));
+    let own_city = client.status().await?.city;
+    let (city, name) = args.entry.split_once(':').unwrap_or((&own_city, &args.entry));
     let source: Client = client.clone().with_city(city);
     let document = source.signed_catalog_entry(name).await?;
 
@@ -293,7 +301,11 @@ pub async fn install(args: &Install, app: &App) -> Result<()> {
         cron: entry.cron,
         memory_mib: entry.memory_mib,
         vcpus: entry.vcpus,
-        origin: if city == own { None } else { Some(v1::AppOriginSet { city: city.to_owned(), document }) },
+        origin: if city == own_city {
+            None
+        } else {
+            Some(v1::AppOriginSet { city: city.to_owned(), document })
+        },
     };
 
     args.target.deploy(blueprint, app.project(), app).await

@@ -1,6 +1,9 @@
 //! `scpctl app push --image`: the package only names the image, and the release's build pulls it.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use scp_formats::{Prepared, Request};
 use scp_model::app::pull::{CA_VARIABLE, PASSWORD_VARIABLE, REFERENCE_FILE, USER_VARIABLE};
@@ -21,7 +24,7 @@ const CA_BYTES_MAX: usize = 16 << 10;
 #[group(skip)]
 pub struct Options {
     /// An image that the city pulls, in place of a package
-    #[arg(long, value_name = "REGISTRY/NAME:TAG", value_parser = reference, conflicts_with_all = ["path", "manifest"])]
+    #[arg(long, value_name = "REGISTRY/NAME:TAG", value_parser = parse_reference, conflicts_with_all = ["path", "manifest"])]
     image: Option<Reference>,
     /// With a Compose file: the registry that gets the login
     #[arg(long, value_name = "HOST", requires = "registry_user", conflicts_with = "image")]
@@ -45,7 +48,7 @@ struct Reference {
     name: String,
 }
 
-fn reference(text: &str) -> std::result::Result<Reference, &'static str> {
+fn parse_reference(text: &str) -> std::result::Result<Reference, &'static str> {
     const FORM: &str =
         "write REGISTRY/NAME:TAG with the registry's host, such as images.example.org/register:1.2";
 
@@ -54,9 +57,9 @@ fn reference(text: &str) -> std::result::Result<Reference, &'static str> {
     let (registry, rest) = text.split_once('/').ok_or(FORM)?;
     let path = rest.split([':', '@']).next().unwrap_or_default();
 
-    let is_part = |part: &str| part.starts_with(|c: char| c.is_ascii_alphanumeric());
-    let is_host = is_part(registry) && registry.contains(['.', ':']) && has_only(registry, ".-:");
-    if !is_host || !has_only(rest, "._-/:@") || !path.split('/').all(is_part) {
+    let starts_alphanumeric = |part: &str| part.starts_with(|c: char| c.is_ascii_alphanumeric());
+    let is_host = starts_alphanumeric(registry) && registry.contains(['.', ':']) && has_only(registry, ".-:");
+    if !is_host || !has_only(rest, "._-/:@") || !path.split('/').all(starts_alphanumeric) {
         return Err(FORM);
     }
     if path.contains(|c: char| c.is_ascii_uppercase()) {
@@ -65,8 +68,31 @@ fn reference(text: &str) -> std::result::Result<Reference, &'static str> {
 
     // Drop the tag if there is a digest: skopeo refuses both together, and the digest takes precedence
     // anyway.
-    let text = rest.split_once('@').map_or(text.into(), |(_, digest)| format!("{registry}/{path}@{digest}"));
-    Ok(Reference { text, registry: registry.into(), name: path.rsplit('/').next().unwrap_or(path).into() })
+    let text = match rest.split_once('@') {
+        Some((_, digest)) => format!("{registry}/{path}@{digest}"),
+        None => text.to_owned(),
+    };
+    let name = path.rsplit('/').next().unwrap_or(path);
+    Ok(Reference { text, registry: registry.into(), name: name.into() })
+}
+
+fn read_registry_ca(file: &Path) -> Result<String> {
+    let pem = files::text(file, CA_BYTES_MAX)?;
+    if !pem.contains("-----BEGIN CERTIFICATE-----") || pem.contains("PRIVATE KEY") {
+        return Err(CliError::usage(format!("{} must hold only certificates, in PEM", files::shown(file)))
+            .remedy("give the certificate of the CA that has signed the registry's"));
+    }
+    Ok(pem)
+}
+
+/// Writes the package that names the image. Returns a temporary directory, and the package's path in it.
+fn write_package(image: &Reference) -> io::Result<(TempDir, PathBuf)> {
+    let dir = tempfile::tempdir()?;
+    // The directory's name becomes the application's default name.
+    let package = dir.path().join(&image.name);
+    fs::create_dir(&package)?;
+    fs::write(package.join(REFERENCE_FILE), format!("{}\n", image.text))?;
+    Ok((dir, package))
 }
 
 impl Options {
@@ -85,15 +111,7 @@ impl Options {
     pub fn apply(&self, request: &mut Request, out: Out) -> Result<Option<TempDir>> {
         let env = &mut request.flags.env;
         if let Some(file) = &self.registry_ca {
-            let pem = files::text(file, CA_BYTES_MAX)?;
-            if !pem.contains("-----BEGIN CERTIFICATE-----") || pem.contains("PRIVATE KEY") {
-                return Err(CliError::usage(format!(
-                    "{} must hold only certificates, in PEM",
-                    files::shown(file)
-                ))
-                .remedy("give the certificate of the CA that has signed the registry's"));
-            }
-            env.insert(CA_VARIABLE.into(), pem);
+            env.insert(CA_VARIABLE.into(), read_registry_ca(file)?);
         }
 
         if let Some(user) = &self.registry_user {
@@ -112,15 +130,8 @@ impl Options {
         }
 
         let Some(image) = &self.image else { return Ok(None) };
-        let write = || {
-            let dir = tempfile::tempdir()?;
-            // The directory's name becomes the application's default name.
-            let package = dir.path().join(&image.name);
-            fs::create_dir(&package)?;
-            fs::write(package.join(REFERENCE_FILE), format!("{}\n", image.text)).map(|()| (dir, package))
-        };
-
-        let (dir, package) = write().map_err(|error| CliError::file(&std::env::temp_dir(), &error))?;
+        let (dir, package) =
+            write_package(image).map_err(|error| CliError::file(&std::env::temp_dir(), &error))?;
         request.path = Some(package);
         Ok(Some(dir))
     }
@@ -132,7 +143,8 @@ mod tests {
 
     #[test]
     fn a_reference_names_its_registry() {
-        let read = |text| reference(text).ok().map(|it| format!("{} {} {}", it.registry, it.name, it.text));
+        let read =
+            |text| parse_reference(text).ok().map(|it| format!("{} {} {}", it.registry, it.name, it.text));
         assert_eq!(
             read("a.example:5000/town/wiki:V1").unwrap(),
             "a.example:5000 wiki a.example:5000/town/wiki:V1"

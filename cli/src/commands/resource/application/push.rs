@@ -103,7 +103,7 @@ pub struct Args {
     #[command(flatten)]
     staff: StaffOptions,
     /// Lay a local file over a path in the package
-    #[arg(long, value_name = "FILE:PATH", value_parser = overlay)]
+    #[arg(long, value_name = "FILE:PATH", value_parser = parse_overlay)]
     overlay: Vec<(String, PathBuf)>,
     /// Serve a file, a directory or a pattern such as '*.log' although it looks private; '' for none
     #[arg(long, value_name = "PATH")]
@@ -161,9 +161,14 @@ pub fn instances(text: &str) -> std::result::Result<Instances, &'static str> {
     }
 }
 
-fn overlay(text: &str) -> std::result::Result<(String, PathBuf), &'static str> {
+fn parse_overlay(text: &str) -> std::result::Result<(String, PathBuf), &'static str> {
     let (file, path) = text.rsplit_once(':').ok_or("write FILE:PATH, for example prod.php:config/db.php")?;
     Ok((path.into(), file.into()))
+}
+
+/// The values of a repeatable option, or `None` if the option was not given.
+fn if_given<T: Clone>(values: &[T]) -> Option<Vec<T>> {
+    if values.is_empty() { None } else { Some(values.to_vec()) }
 }
 
 impl Args {
@@ -175,7 +180,7 @@ impl Args {
         let flags = Settings {
             name: self.name.clone(),
             runtime: self.runtime.clone(),
-            packages: Some(self.package.clone()).filter(|all| !all.is_empty()),
+            packages: if_given(&self.package),
             command: self.command.clone(),
             staff_only: self.staff.change(),
             instances: self.instances,
@@ -183,7 +188,7 @@ impl Args {
             memory_mib: self.memory,
             vcpus: self.vcpus,
             env: self.env.iter().cloned().collect(),
-            databases: Some(self.db.clone()).filter(|all| !all.is_empty()),
+            databases: if_given(&self.db),
             shared: if self.shared.is_empty() { None } else { Some(shared.collect()) },
             share_size_mib: self.share_size,
             prefix: self.prefix.clone(),
@@ -191,7 +196,7 @@ impl Args {
             allow_private: if self.allow_private.is_empty() { None } else { Some(allow_private.collect()) },
             health: self.health_check.clone(),
             compose: self.compose.stated(),
-            routes: Some(self.route.clone()).filter(|all| !all.is_empty()),
+            routes: if_given(&self.route),
             ..Settings::default()
         };
 
@@ -232,13 +237,14 @@ impl Args {
                 .push(scp_formats::Database { name: bound.database.name.parse().ok(), ..Default::default() });
         }
 
-        let wanted = owner.databases(&stated).into_iter().enumerate().map(|(at, wanted)| {
-            let is_first = at == 0;
+        let mut databases = Vec::new();
+        for wanted in owner.databases(&stated) {
+            let is_first = databases.is_empty();
             let flags = if is_first { self.binding.clone() } else { BindOptions::default() };
             let any_login = flags.any_login.or(wanted.any_login);
             let scheme = flags.scheme.or(wanted.scheme);
-            let stated = if is_first { self.database.db_setting.clone() } else { Vec::new() };
-            let db_setting = wanted.settings.into_iter().chain(stated).collect();
+            let flag_settings = if is_first { self.database.db_setting.clone() } else { Vec::new() };
+            let db_setting = wanted.settings.into_iter().chain(flag_settings).collect();
 
             let binding = BindOptions {
                 db_name: flags.db_name.or(wanted.schema),
@@ -248,23 +254,29 @@ impl Args {
             };
             let options = DatabaseOptions { db_setting, ..self.database };
 
-            PushDatabase {
+            databases.push(PushDatabase {
                 dump: dump.take(),
                 version: wanted.version,
                 locale: wanted.locale,
                 extension: wanted.extension,
                 logins: wanted.logins,
                 ..services::database(wanted.name, wanted.engine, binding, options)
-            }
-        });
+            });
+        }
 
-        Ok(wanted.collect())
+        Ok(databases)
     }
 }
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
-    let (dump, _spooled) = args.import.as_deref().map(dumps::open).transpose()?.unzip();
-    let dump = dump.map(|dump| Dump { replace_data: args.replace_data, ..dump });
+    // `_spooled` and `_package` own temporary files, which must last until the push ends.
+    let (dump, _spooled) = match args.import.as_deref() {
+        Some(path) => {
+            let (dump, spooled) = dumps::open(path)?;
+            (Some(Dump { replace_data: args.replace_data, ..dump }), Some(spooled))
+        }
+        None => (None, None),
+    };
     let mut request = args.request();
     let _package = args.pull.apply(&mut request, app.out)?;
 
@@ -300,7 +312,9 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 
     let mut databases = args.databases(&plan.settings, &owner, dump)?;
     if checks_logins {
-        databases.iter_mut().for_each(|database| database.stated_users.clone_from(&plan.database_users));
+        for database in &mut databases {
+            database.stated_users.clone_from(&plan.database_users);
+        }
     }
 
     check_routes(&owner, plan.settings.routes.as_deref().unwrap_or_default(), app).await?;
@@ -333,11 +347,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &App) -> Plan {
     let name = owner.name;
     let mounts = plan.mounts(owner, before);
-    for gone in before
-        .iter()
-        .flat_map(|before| &before.mounts)
-        .filter(|old| mounts.iter().all(|mount| mount.path != old.path))
-    {
+    let old_mounts = before.iter().flat_map(|before| &before.mounts);
+    for gone in old_mounts.filter(|old| mounts.iter().all(|mount| mount.path != old.path)) {
         app.out.talk(format!("  {} is no longer shared; its files stay on {}", gone.path, gone.share));
     }
 
@@ -351,13 +362,17 @@ fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &A
              so {name} keeps only the files in directories such as uploads/. Later: scpctl app mode {name} persistent"
         ));
         let plan = plan.without_new_persistence();
-        plan.changes.iter().for_each(|line| app.out.talk(format!("warning: {line}")));
+        for line in &plan.changes {
+            app.out.talk(format!("warning: {line}"));
+        }
         return plan;
     }
 
-    app.out.talk(match plan.settings.instances.is_some_and(|instances| instances.max > 1) {
-        true => "  persistent: all that it writes is kept on its share, and a release restarts all instances at once",
-        false => "  persistent: it runs as one instance, and all that it writes is kept on its share",
+    let has_several = plan.settings.instances.is_some_and(|instances| instances.max > 1);
+    app.out.talk(if has_several {
+        "  persistent: all that it writes is kept on its share, and a release restarts all instances at once"
+    } else {
+        "  persistent: it runs as one instance, and all that it writes is kept on its share"
     });
     plan
 }
@@ -400,16 +415,24 @@ fn describe(plan: &Plan, prepared: &Prepared, name: &str, app: &App) {
     let files = count(package.file_count(), "file");
     let size = bytes(package.size_bytes());
     app.out.talk(format!("Pushing {name}: {runtime}, {files}, {size}."));
-    prepared.sources.iter().for_each(|file| app.out.talk(format!("  settings from {file}")));
+    for file in &prepared.sources {
+        app.out.talk(format!("  settings from {file}"));
+    }
 
     let is_about_instances = |topic| matches!(topic, Topic::Shared | Topic::DisposableWarning);
-    let (warnings, findings): (Vec<_>, Vec<_>) = (plan.findings.iter())
-        .filter(|finding| plan.mode == Mode::Disposable || !is_about_instances(finding.topic))
-        .partition(|finding| {
-            matches!(finding.topic, Topic::Warning | Topic::DisposableWarning | Topic::Private)
-        });
-    findings.iter().for_each(|finding| app.out.talk(format!("  {finding}")));
-    plan.changes.iter().for_each(|line| app.out.talk(format!("  {line}")));
+    let is_warning = |topic| matches!(topic, Topic::Warning | Topic::DisposableWarning | Topic::Private);
+    let relevant = plan
+        .findings
+        .iter()
+        .filter(|finding| plan.mode == Mode::Disposable || !is_about_instances(finding.topic));
+    let (warnings, findings): (Vec<_>, Vec<_>) = relevant.partition(|finding| is_warning(finding.topic));
+
+    for finding in &findings {
+        app.out.talk(format!("  {finding}"));
+    }
+    for line in &plan.changes {
+        app.out.talk(format!("  {line}"));
+    }
 
     for warning in prepared.warnings.iter().cloned().chain(warnings.iter().map(ToString::to_string)) {
         app.out.talk(format!("warning: {warning}"));
@@ -456,7 +479,9 @@ pub async fn upload(file: &Path, about: &v1::PackageUpload, app: &App) -> Result
 pub async fn report(pushed: &Application, app: &App) -> Result<()> {
     let name = &pushed.name;
     let spec = &pushed.spec;
-    spec.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
+    for warning in &spec.warnings {
+        app.out.talk(format!("warning: {warning}"));
+    }
     app.out.talk(match (spec.next_release, spec.release) {
         (Some(next), _) => format!("Release {next} is being rolled out. See how far: scpctl app show {name}"),
         (None, live) => format!("Release {} of {name} is live.", live.unwrap_or_default()),

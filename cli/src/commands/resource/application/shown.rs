@@ -7,7 +7,7 @@ use scp_workflow::wait::rollout::{healthy, instance};
 use super::super::{Shown, name, names, yes_no};
 use crate::output::{mib, table};
 
-fn database(database: &v1::AppDatabase) -> String {
+fn describe_database(database: &v1::AppDatabase) -> String {
     let login = if database.any_login { ", any login" } else { "" };
     format!(
         "{} ({}, database {}, user {}{login})",
@@ -16,12 +16,12 @@ fn database(database: &v1::AppDatabase) -> String {
 }
 
 /// Formats the list of an application's variables, without the internal ones that hold its services' command arguments.
-fn variables(all: &[String]) -> String {
+fn variables(env: &[String]) -> String {
     let marker = format!("/{ARGUMENT_PREFIX}");
-    all.iter().map(String::as_str).filter(|name| !name.contains(&marker)).collect::<Vec<_>>().join(", ")
+    env.iter().map(String::as_str).filter(|name| !name.contains(&marker)).collect::<Vec<_>>().join(", ")
 }
 
-fn service(service: &v1::AppServiceStatus) -> String {
+fn describe_service(service: &v1::AppServiceStatus) -> String {
     let used = service.memory_used_mib.map(|used| format!("{} of ", mib(used))).unwrap_or_default();
     let mut parts =
         vec![format!("{}: {}", service.name, service.phase), format!("{used}{}", mib(service.memory_mib))];
@@ -32,11 +32,11 @@ fn service(service: &v1::AppServiceStatus) -> String {
     parts.join(", ")
 }
 
-fn origin(origin: &v1::AppOrigin) -> String {
+fn describe_origin(origin: &v1::AppOrigin) -> String {
     format!("release {} of {}:{}, signed by that city", origin.release, origin.city, origin.name)
 }
 
-pub fn releases(all: &[v1::AppRelease]) -> String {
+pub fn releases(releases: &[v1::AppRelease]) -> String {
     let row = |release: &v1::AppRelease| {
         let package = release.digest.trim_start_matches("sha256:").chars().take(12).collect();
         let message = release.message.clone().unwrap_or_default();
@@ -49,7 +49,7 @@ pub fn releases(all: &[v1::AppRelease]) -> String {
             message,
         ]
     };
-    table(["RELEASE", "PHASE", "CREATED", "PACKAGE", "CHANGES", "MESSAGE"], all.iter().map(row))
+    table(["RELEASE", "PHASE", "CREATED", "PACKAGE", "CHANGES", "MESSAGE"], releases.iter().map(row))
 }
 
 fn lines(lines: impl Iterator<Item = String>) -> String {
@@ -76,6 +76,18 @@ impl Shown for v1::App {
 
         let mount = |mount: &v1::AppMount| format!("{} on share {}", mount.path, mount.share);
         let job = |(name, job): (&String, &v1::CronJob)| format!("{name}: {} {}", job.schedule, job.command);
+
+        let published = self.published_release.map(|number| format!("release {number}"));
+        let version = self.runtime_version.clone().filter(|version| *version != self.runtime);
+        let allowed_files = self.serving.as_ref().map(|serving| serving.allowed.join(", "));
+        let closed_paths: Vec<String> =
+            program.closed_paths.iter().map(|path| path.patterns.join(" with ")).collect();
+        let size_label = if self.services.is_empty() { "each instance" } else { "service default" };
+        let files = match &self.persistent_share {
+            Some(share) => format!("persistent, on share {share}"),
+            None => "disposable".into(),
+        };
+
         let mut rows = vec![
             ("phase", phase),
             ("message", self.message.clone().unwrap_or_default()),
@@ -86,46 +98,25 @@ impl Shown for v1::App {
             ("plain http", yes_no(self.allow_http)),
             ("access", super::super::staff::describe(self.staff_only.as_ref())),
             ("release", self.release.map(|number| number.to_string()).unwrap_or_default()),
-            (
-                "published",
-                self.published_release.map(|number| format!("release {number}")).unwrap_or_default(),
-            ),
-            ("origin", self.origin.as_ref().map(origin).unwrap_or_default()),
+            ("published", published.unwrap_or_default()),
+            ("origin", self.origin.as_ref().map(describe_origin).unwrap_or_default()),
             ("runtime", self.runtime.clone()),
-            (
-                "version",
-                self.runtime_version.clone().filter(|version| *version != self.runtime).unwrap_or_default(),
-            ),
+            ("version", version.unwrap_or_default()),
             ("packages", self.packages.join(", ")),
             ("command", program.command.clone().unwrap_or_default()),
             ("document root", program.document_root.clone()),
             ("prefix", program.prefix.clone()),
-            (
-                "private files allowed",
-                self.serving.as_ref().map(|serving| serving.allowed.join(", ")).unwrap_or_default(),
-            ),
-            (
-                "closed paths",
-                Vec::from_iter(program.closed_paths.iter().map(|path| path.patterns.join(" with ")))
-                    .join(", "),
-            ),
+            ("private files allowed", allowed_files.unwrap_or_default()),
+            ("closed paths", closed_paths.join(", ")),
             ("health check", program.health_check.clone().unwrap_or_else(|| "automatic".into())),
-            (
-                if self.services.is_empty() { "each instance" } else { "service default" },
-                format!("{}, {} vCPU", mib(self.memory_mib), self.vcpus),
-            ),
+            (size_label, format!("{}, {} vCPU", mib(self.memory_mib), self.vcpus)),
             ("healthy", format!("{healthy}{range}")),
             ("instances", lines(self.instances.iter().map(instance))),
-            ("services", lines(self.services.iter().map(service))),
-            ("databases", lines(self.databases.iter().map(database))),
+            ("services", lines(self.services.iter().map(describe_service))),
+            ("databases", lines(self.databases.iter().map(describe_database))),
             ("accepted users", self.logins.users.join(", ")),
             ("accepted names", self.logins.names.join(", ")),
-            (
-                "files",
-                self.persistent_share
-                    .as_ref()
-                    .map_or("disposable".into(), |share| format!("persistent, on share {share}")),
-            ),
+            ("files", files),
             ("shared", lines(self.mounts.iter().map(mount))),
             ("env", variables(&self.env)),
             ("time zone", self.time_zone.clone().unwrap_or_default()),

@@ -16,7 +16,7 @@ use crate::{
     output::{mib, table},
 };
 
-fn member(primary: Option<&str>, member: &DatabaseMember) -> String {
+fn describe_member(primary: Option<&str>, member: &DatabaseMember) -> String {
     let role = if primary == Some(member.node.id.as_str()) { "primary" } else { "replica" };
     let behind = format!("{} s behind", member.lag_s);
     let state = match (member.up, member.confirmed, member.phase.as_str()) {
@@ -66,7 +66,7 @@ impl Shown for Database {
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let primary = self.primary.as_ref().map(|primary| primary.id.as_str());
-        let members = self.members.iter().map(|listed| member(primary, listed));
+        let members = self.members.iter().map(|member| describe_member(primary, member));
         let is_primary = |member: &&DatabaseMember| member.up && primary == Some(member.node.id.as_str());
 
         let aside = self.backup.as_ref().map(|backup| backup.aside.as_slice()).unwrap_or_default();
@@ -79,7 +79,7 @@ impl Shown for Database {
             (None, _) => String::new(),
         };
         let from_outside = match &self.public {
-            Some(public) => outside(public, self.port),
+            Some(public) => describe_outside(public, self.port),
             None => "not at all".into(),
         };
         let backup_size = match &self.backup {
@@ -87,18 +87,17 @@ impl Shown for Database {
             _ => String::new(),
         };
 
+        let primaries = self.members.iter().filter(is_primary);
+        let write_error: String = primaries.filter_map(|member| member.write_error.clone()).collect();
+        let time_zone = self.stated_time_zone().or(self.default_time_zone.as_ref());
+        let settings: Vec<String> =
+            self.settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
+
         vec![
             ("engine", format!("{} ({})", self.engine, self.product)),
             ("ready", yes_no(self.ready)),
             ("upgrade", upgrade),
-            (
-                "write error",
-                self.members
-                    .iter()
-                    .filter(is_primary)
-                    .filter_map(|member| member.write_error.clone())
-                    .collect(),
-            ),
+            ("write error", write_error),
             ("members", members.collect::<Vec<_>>().join(", ")),
             ("no more, as", self.obstacle.clone().unwrap_or_default()),
             (
@@ -116,18 +115,8 @@ impl Shown for Database {
             ("databases", self.databases.join(", ")),
             ("extensions", self.extensions.join(", ")),
             ("locale", self.locale.clone().or_else(|| default_locale(self)).unwrap_or_default()),
-            (
-                "time zone",
-                self.stated_time_zone().or(self.default_time_zone.as_ref()).cloned().unwrap_or_default(),
-            ),
-            (
-                "settings",
-                self.settings
-                    .iter()
-                    .map(|(name, value)| format!("{name}={value}"))
-                    .collect::<Vec<_>>()
-                    .join(" "),
-            ),
+            ("time zone", time_zone.cloned().unwrap_or_default()),
+            ("settings", settings.join(" ")),
             ("events", paused_events(self, name)),
             ("backups", self.backup.as_ref().map_or_else(|| "none yet".into(), backups)),
             ("backups take", backup_size),
@@ -141,27 +130,28 @@ fn default_locale(database: &Database) -> Option<String> {
 }
 
 fn paused_events(database: &Database, name: &str) -> String {
-    match scp_model::database::events::are_enabled(&database.settings) {
-        true => String::new(),
-        false => format!("paused. To start them: scpctl db set {name} event_scheduler=ON"),
+    if scp_model::database::events::are_enabled(&database.settings) {
+        return String::new();
     }
+    format!("paused. To start them: scpctl db set {name} event_scheduler=ON")
 }
 
-fn outside(public: &DatabaseOutside, port: u16) -> String {
+fn describe_outside(public: &DatabaseOutside, port: u16) -> String {
     let tls = if public.requires_tls { "only with TLS" } else { "also without TLS" };
     format!("{}:{port}, for {}, {tls}", public.address, public.allow.join(", "))
 }
 
-fn set_aside(all: &[DatabaseAside], name: &str) -> String {
-    let one = |aside: &DatabaseAside| format!("{} since {}", aside.transactions, aside.at);
-    let all: Vec<String> = all.iter().map(one).collect();
-    match all.is_empty() {
-        true => String::new(),
-        false => format!(
-            "transactions that only a lost primary had: {}. With the last: scpctl db restore {name} --aside --as {name}-aside",
-            all.join(", ")
-        ),
+fn set_aside(asides: &[DatabaseAside], name: &str) -> String {
+    if asides.is_empty() {
+        return String::new();
     }
+
+    let describe = |aside: &DatabaseAside| format!("{} since {}", aside.transactions, aside.at);
+    let descriptions: Vec<String> = asides.iter().map(describe).collect();
+    format!(
+        "transactions that only a lost primary had: {}. With the last: scpctl db restore {name} --aside --as {name}-aside",
+        descriptions.join(", ")
+    )
 }
 
 /// A database with its members' current activity.
@@ -181,22 +171,24 @@ pub(super) async fn show_busy(name: &str, app: &App) -> Result<()> {
     let query = OneQuery::default();
     let (activity, verdict) =
         tokio::join!(client.database_activity(&database.id, &query), verdict::of(&database, app));
-    let found =
+    let judged =
         WithVerdict { shown: Busy { database, activity: activity.unwrap_or_default() }, verdict: verdict? };
 
-    app.out.data(&found, |found| {
-        let busy = &found.shown;
+    app.out.data(&judged, |judged| {
+        let busy = &judged.shown;
         let member = |activity: &DatabaseActivity| {
             busy.database.spec.members.iter().find(|member| member.node == activity.node)
         };
-        let rows =
-            busy.activity.iter().map(|activity| row(activity, member(activity).filter(|member| member.up)));
+        let rows = busy
+            .activity
+            .iter()
+            .map(|activity| activity_row(activity, member(activity).filter(|member| member.up)));
         let columns = ["SERVER", "CONNECTIONS", "BEHIND", "DISK", "WAITING COMMITS", "OOM KILLS"];
-        format!("{}\n{}{}", show(&busy.database), table(columns, rows), found.lines())
+        format!("{}\n{}{}", show(&busy.database), table(columns, rows), judged.lines())
     })
 }
 
-fn row(activity: &DatabaseActivity, member: Option<&DatabaseMember>) -> [String; 6] {
+fn activity_row(activity: &DatabaseActivity, member: Option<&DatabaseMember>) -> [String; 6] {
     let node = activity.node.name.clone();
     let [waiting, kills] = member
         .map(|member| [member.waiting_commits, member.oom_kills].map(|count| count.to_string()))

@@ -45,11 +45,14 @@ async fn create(args: &Args, export: &Verified, name: &str, app: &App) -> Result
     };
 
     let request = v1::ProjectCreate { id: None, name: name.into(), department, quota: Some(quota) };
-    let project = client.create_project(&request).await.map_err(|error| match CliError::from(error) {
-        error if error.exit == Exit::Denied => error.remedy(format!(
+    let project = client.create_project(&request).await.map_err(|error| {
+        let error = CliError::from(error);
+        if error.exit != Exit::Denied {
+            return error;
+        }
+        error.remedy(format!(
             "name a project that you manage with --as, or ask an administrator for one: scpctl project create {name}"
-        )),
-        error => error,
+        ))
     })?;
     app.out.talk(format!("Created the project {name}, with the quota and the policy of the export."));
 
@@ -113,7 +116,7 @@ impl<'a> Import<'a> {
             .remedy("import it in another city, or as a copy: add --as PROJECT"));
         }
 
-        let here = client
+        let location = client
             .get_where(&v1::WhereQuery { project: Some(project.id.clone()), ..Default::default() })
             .await?;
 
@@ -125,26 +128,28 @@ impl<'a> Import<'a> {
             source,
             project,
             mark: &export.statement.checksums[..MARK_CHARACTERS],
-            is_other_city: here.city.id != export.statement.city.id,
+            is_other_city: location.city.id != export.statement.city.id,
         };
 
-        import.check_policy(&here.country, &mut report.differences).await?;
+        import.check_policy(&location.country, &mut report.differences).await?;
         import.check_names().await?;
         Ok(import)
     }
 
     /// Checks the residency policy, so that data does not lose its protection unnoticed.
     async fn check_policy(&self, country: &str, differences: &mut Vec<String>) -> Result<()> {
-        let here = rules_request(&self.client.get_data_rules(&self.project.id).await?.rules);
         let name = &self.project.name;
-        let there = rules_request(&self.source.data_rules);
-        let classes = there.classes.iter().filter(|class| !here.classes.contains(class));
-        let lacking = classes.chain(there.policy.iter().filter(|clause| !here.policy.contains(clause)));
-        let lacking = lacking.map(String::as_str).collect::<Vec<_>>().join(" and ");
+        let current = rules_request(&self.client.get_data_rules(&self.project.id).await?.rules);
+        let exported = rules_request(&self.source.data_rules);
+
+        let lacking_classes = exported.classes.iter().filter(|class| !current.classes.contains(class));
+        let lacking_clauses = exported.policy.iter().filter(|clause| !current.policy.contains(clause));
+        let lacking: Vec<&str> = lacking_classes.chain(lacking_clauses).map(String::as_str).collect();
+        let lacking = lacking.join(" and ");
 
         let former = &self.export.statement.country;
-        let names_home = |clause: &String| clause.contains("home") && here.policy.contains(clause);
-        if country != former && there.policy.iter().any(names_home) {
+        let names_home = |clause: &String| clause.contains("home") && current.policy.contains(clause);
+        if country != former && exported.policy.iter().any(names_home) {
             differences.push(format!("home in the policy meant {former}, and means {country} here"));
         }
 
@@ -157,17 +162,18 @@ impl<'a> Import<'a> {
         }
 
         let clauses: String =
-            there.policy.iter().map(|clause| format!(" --clause {}", quoted(clause))).collect();
-        let classes = quoted(&there.classes.join(","));
+            exported.policy.iter().map(|clause| format!(" --clause {}", quoted(clause))).collect();
+        let classes = quoted(&exported.classes.join(","));
         Err(CliError::new(Exit::Refused, "policy_differs", format!("the policy of {name} lacks {lacking}"))
             .because("nothing was imported; --keep-policy accepts the project as it is")
             .remedy(format!("as an administrator: scpctl project policy {name} --class {classes}{clauses}")))
     }
 
-    async fn taken<T: ResourceKind>(&self, wanted: &[Resource<T>]) -> Result<Vec<String>> {
+    /// Lists the names among `wanted` that the project uses for resources that are not from this import.
+    async fn taken_names<T: ResourceKind>(&self, wanted: &[Resource<T>]) -> Result<Vec<String>> {
         let wanted: BTreeSet<String> = wanted.iter().map(|resource| resource.name.to_lowercase()).collect();
-        let all = description::list::<T>(self.client, &self.project.id).await?.into_iter();
-        let taken = all.filter(|resource| {
+        let existing = description::list::<T>(self.client, &self.project.id).await?.into_iter();
+        let taken = existing.filter(|resource| {
             wanted.contains(&resource.name.to_lowercase()) && !self.is_marked(&resource.labels)
         });
         Ok(taken.map(|resource| format!("{} {}", T::WORD, resource.name)).collect())
@@ -178,18 +184,18 @@ impl<'a> Import<'a> {
         let client = self.client;
         let project = &self.project.id;
         let mut taken = [
-            self.taken(&source.networks).await?,
-            self.taken(&source.subnets).await?,
-            self.taken(&source.routers).await?,
-            self.taken(&source.security_groups).await?,
-            self.taken(&source.ports).await?,
-            self.taken(&source.floating_ips).await?,
-            self.taken(&source.server_groups).await?,
-            self.taken(&source.volumes).await?,
-            self.taken(&source.shares).await?,
-            self.taken(&source.databases).await?,
-            self.taken(&source.apps).await?,
-            self.taken(&source.load_balancers).await?,
+            self.taken_names(&source.networks).await?,
+            self.taken_names(&source.subnets).await?,
+            self.taken_names(&source.routers).await?,
+            self.taken_names(&source.security_groups).await?,
+            self.taken_names(&source.ports).await?,
+            self.taken_names(&source.floating_ips).await?,
+            self.taken_names(&source.server_groups).await?,
+            self.taken_names(&source.volumes).await?,
+            self.taken_names(&source.shares).await?,
+            self.taken_names(&source.databases).await?,
+            self.taken_names(&source.apps).await?,
+            self.taken_names(&source.load_balancers).await?,
         ]
         .concat();
 
@@ -204,16 +210,17 @@ impl<'a> Import<'a> {
         // Recognise images and keypairs of an earlier import by their contents, because they get the import's
         // label only after their creation.
         for existing in description::list_images(client, project).await? {
-            let same = source.images.iter().find(|image| image.name.eq_ignore_ascii_case(&existing.name));
-            if same.is_some_and(|image| self.export.checksums[&Item::Image(image).path()] != existing.digest)
+            let namesake = source.images.iter().find(|image| image.name.eq_ignore_ascii_case(&existing.name));
+            if namesake
+                .is_some_and(|image| self.export.checksums[&Item::Image(image).path()] != existing.digest)
             {
                 taken.push(format!("image {}", existing.name));
             }
         }
 
         for keypair in description::list_keypairs(client, project).await? {
-            let same = source.keypairs.iter().find(|key| key.name.eq_ignore_ascii_case(&keypair.name));
-            if same.is_some_and(|key| key.fingerprint != keypair.fingerprint) {
+            let namesake = source.keypairs.iter().find(|key| key.name.eq_ignore_ascii_case(&keypair.name));
+            if namesake.is_some_and(|key| key.fingerprint != keypair.fingerprint) {
                 taken.push(format!("keypair {}", keypair.name));
             }
         }

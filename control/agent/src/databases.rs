@@ -34,7 +34,7 @@ impl Round<'_> {
 
             // Remove the remains of an earlier placement first.
             if !self.is_removing(unit) {
-                self.member(resource, status);
+                self.reconcile_member(resource, status);
             }
         }
 
@@ -44,8 +44,19 @@ impl Round<'_> {
         }
     }
 
+    /// Reports what is new in a member's status, without the fields that the city's format level lacks.
+    fn report_member(&mut self, mut fact: MemberFact) {
+        if self.state.level < Level::FIFTH {
+            fact.health.has_unlogged_tables = false;
+            fact.health.row_security.clear();
+        }
+        if self.state.is_news(self.me, &fact) {
+            self.queue_report(Report::Member(fact));
+        }
+    }
+
     /// Reconciles one database member on this node: reports changes in its observed status, and sends it its role.
-    fn member(&mut self, resource: &Resource, status: &DatabaseStatus) {
+    fn reconcile_member(&mut self, resource: &Resource, status: &DatabaseStatus) {
         let id = resource.id;
         let me = self.me;
         let Some(epoch) = self.state.grant(Unit::Member(id), me) else { return };
@@ -55,16 +66,8 @@ impl Round<'_> {
             why.codes().report();
         }
 
-        let readable = fact.cloned().map(|mut fact| {
-            if self.state.level < Level::FIFTH {
-                fact.health.has_unlogged_tables = false;
-                fact.health.row_security.clear();
-            }
-            fact
-        });
-
-        if let Some(fact) = readable.filter(|fact| self.state.is_news(me, fact)) {
-            self.queue_report(Report::Member(fact));
+        if let Some(fact) = fact {
+            self.report_member(fact.clone());
         }
 
         let has_order =
@@ -76,6 +79,7 @@ impl Round<'_> {
         let Some(role) = self.state.role_of(id, me) else { return };
 
         let peers = status.members.keys().filter(|node| **node != me);
+        let allowed_extensions = self.state.city.iter().flat_map(|city| city.database_extensions.clone());
         let order = EnsureMember {
             database: id,
             epoch,
@@ -89,12 +93,7 @@ impl Round<'_> {
             users: database.users.clone(),
             schemas: database.schemas.clone(),
             extensions: database.extensions.clone(),
-            allowed_extensions: self
-                .state
-                .city
-                .iter()
-                .flat_map(|city| city.database_extensions.clone())
-                .collect(),
+            allowed_extensions: allowed_extensions.collect(),
             locale: database.effective_locale().cloned(),
             sort_orders: database.sort_orders.clone(),
             settings: database.effective_settings(),
@@ -199,6 +198,7 @@ fn endpoint(
     } else {
         status.confirmed().filter_map(place).collect()
     };
+    let tls_outside = database.outside.as_ref().filter(|outside| outside.requires_tls);
 
     Endpoint {
         engine: database.engine,
@@ -210,11 +210,7 @@ fn endpoint(
         users: database.users.clone(),
         follows,
         doors,
-        tls_only: database
-            .outside
-            .as_ref()
-            .filter(|outside| outside.requires_tls)
-            .and_then(|outside| outside.address),
+        tls_only: tls_outside.and_then(|outside| outside.address),
     }
 }
 

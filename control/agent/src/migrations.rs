@@ -175,10 +175,10 @@ impl<'a> Round<'a> {
     /// The CPU model of a guest that is running here, if it is known.
     pub(crate) fn cpu_of(&self, vm: &Vm, fact: &VmFact) -> Option<GuestCpu> {
         let fingerprint = fact.cpu?;
-        let is_it = |cpu: &GuestCpu| cpu.fingerprint() == fingerprint;
-        let known = vm.control.cpu.as_deref().filter(|cpu| is_it(cpu)).cloned();
-        let host = || self.world.processor.as_ref().map(|processor| processor.host()).filter(is_it);
-        known.or_else(host).or_else(|| self.state.cpu_on(self.me).filter(is_it))
+        let has_fingerprint = |cpu: &GuestCpu| cpu.fingerprint() == fingerprint;
+        let known = vm.control.cpu.as_deref().filter(|cpu| has_fingerprint(cpu)).cloned();
+        let host = || self.world.processor.as_ref().map(|processor| processor.host()).filter(has_fingerprint);
+        known.or_else(host).or_else(|| self.state.cpu_on(self.me).filter(has_fingerprint))
     }
 
     /// The CPU model of a guest that starts now.

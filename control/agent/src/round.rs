@@ -110,15 +110,19 @@ impl<'a> Round<'a> {
             wake_at: None,
         };
 
-        let held_up = round.removals(place);
+        let held_up = round.plan_removals(place);
         let up = round.state.nodes.get(&round.me).is_some_and(|node| node.is_up());
-        round.hold = match (round.caught_up, up, held_up) {
-            (false, _, _) => Some(texts::vm_waits_for_log()),
-            (true, false, _) => Some(texts::vm_waits_for_server()),
-            (true, true, true) => Some(texts::vm_waits_for_removals()),
-            (true, true, false) => None,
+        round.hold = if !round.caught_up {
+            Some(texts::vm_waits_for_log())
+        } else if !up {
+            Some(texts::vm_waits_for_server())
+        } else if held_up {
+            Some(texts::vm_waits_for_removals())
+        } else {
+            None
         };
         round.may_serve = round.caught_up && up;
+
         round.disks();
         round.volumes();
         round.databases();
@@ -148,9 +152,8 @@ impl<'a> Round<'a> {
         Plan { ops: self.ops, cancelled: self.cancelled, reports: self.reports, wake_at: self.wake_at }
     }
 
-    /// Plans the removal of all units that are no longer placed on this node. Returns whether starts must
-    /// wait for the removals.
-    fn removals(&mut self, place: &NodeView<'_>) -> bool {
+    /// The units to remove from this node, each with the highest epoch that has ended.
+    fn lost_units(&self) -> BTreeMap<Unit, Epoch> {
         let mut lost: BTreeMap<Unit, Epoch> = BTreeMap::new();
         let ended =
             self.world.units().filter(|&(unit, epoch)| match claim(self.state, self.me, unit, epoch) {
@@ -172,13 +175,20 @@ impl<'a> Round<'a> {
             lost.clear();
         }
 
+        lost
+    }
+
+    /// Plans the removal of all units that are no longer placed on this node. Returns whether starts must
+    /// wait for the removals.
+    fn plan_removals(&mut self, place: &NodeView<'_>) -> bool {
+        let lost = self.lost_units();
         let mut held_up = false;
         self.memory.removals.retain(|unit, _| lost.contains_key(unit));
 
         for (unit, epoch) in &lost {
             let since = *self.memory.removals.entry(*unit).or_insert(self.now);
             // A graceful shutdown does not block other starts on this node, because the VM has not been placed elsewhere yet.
-            let stop = if let Unit::Vm(vm) = unit { self.shutdown(*vm, *epoch, since) } else { None };
+            let stop = if let Unit::Vm(vm) = unit { self.shutdown_op(*vm, *epoch, since) } else { None };
             let strict = stop.is_none() && self.is_strict(*unit, since);
             if strict {
                 self.wake(since.plus_ms(REMOVAL_STRICT_MS));
@@ -189,9 +199,10 @@ impl<'a> Round<'a> {
             match unit {
                 // Issue no op: the server's own shutdown stops this guest gracefully, and the VM has not been
                 // placed elsewhere yet.
-                Unit::Vm(vm) if place.is_shutting_down && self.shutdown(*vm, *epoch, self.now).is_some() => {}
+                Unit::Vm(vm)
+                    if place.is_shutting_down && self.shutdown_op(*vm, *epoch, self.now).is_some() => {}
                 Unit::Vm(vm) => {
-                    self.tell_delay(*vm, *epoch);
+                    self.report_deletion_delay(*vm, *epoch);
                     self.ask(stop.unwrap_or(Op::RemoveVm { vm: *vm, epoch: *epoch }));
                 }
                 // Remove a volume's head only after its VM is gone, or the guest would see its disk fail.
@@ -206,21 +217,24 @@ impl<'a> Round<'a> {
             }
         }
 
-        self.tell_gone();
+        self.report_gone();
         held_up
     }
 
     /// Returns the op that gracefully shuts down a guest that is being drained, moved or deleted, so that its
     /// surviving volumes have clean file systems.
-    fn shutdown(&self, id: VmId, epoch: Epoch, since: Timestamp) -> Option<Op> {
+    fn shutdown_op(&self, id: VmId, epoch: Epoch, since: Timestamp) -> Option<Op> {
         let vm = self.state.compute.vms.get(&id).filter(|vm| vm.placement.is_none())?;
         let runs = self.world.vms.get(&(id, epoch)).is_some_and(|fact| fact.run == RunState::Running);
         let is_drained = self.state.nodes.get(&self.me).is_some_and(|node| node.draining);
-        let has_data = match vm.control.task {
-            _ if vm.is_deleting() => self.leaves_volumes(vm),
-            Some(VmTask::Rebuild) => self.state.volumes_of(id).any(|(_, volume)| !volume.is_root),
-            _ => is_drained || self.state.volumes_of(id).next().is_some(),
+        let has_data = if vm.is_deleting() {
+            self.leaves_volumes(vm)
+        } else if vm.control.task == Some(VmTask::Rebuild) {
+            self.state.volumes_of(id).any(|(_, volume)| !volume.is_root)
+        } else {
+            is_drained || self.state.volumes_of(id).next().is_some()
         };
+
         // Give up on a graceful stop if it has kept failing for `REMOVAL_STRICT_MS`. A stop in progress may
         // continue, because the driver enforces its timeout.
         let has_time =
@@ -285,19 +299,17 @@ impl<'a> Round<'a> {
         let Unit::Vm(vm) = unit else { return false };
         let deleting = self.state.compute.vms.get(&vm).is_some_and(Vm::is_deleting);
         let tries = self.memory.pace(OpSubject::Unit(unit)).map_or(0, |pace| pace.attempts);
-        let long = self.now.since_ms(since) >= REMOVAL_STRICT_MS && tries >= REMOVAL_TRIES_STRICT;
+        let is_stuck = self.now.since_ms(since) >= REMOVAL_STRICT_MS && tries >= REMOVAL_TRIES_STRICT;
         let is_inert = self.state.evictions.get(&(self.me, unit)).is_some_and(|eviction| eviction.is_inert);
-        !deleting && !long && !is_inert
+        !deleting && !is_stuck && !is_inert
     }
 
     /// Reports why a VM that is being deleted is still on this node.
-    fn tell_delay(&mut self, id: VmId, epoch: Epoch) {
+    fn report_deletion_delay(&mut self, id: VmId, epoch: Epoch) {
         let Some(vm) = self.state.compute.vms.get(&id).filter(|vm| vm.is_deleting()) else { return };
-        let pace = self.memory.pace(OpSubject::Unit(Unit::Vm(id)));
-        let Some((failures, failure)) = pace.and_then(|pace| Some((pace.attempts, pace.failure.as_ref()?)))
-        else {
-            return;
-        };
+        let Some(pace) = self.memory.pace(OpSubject::Unit(Unit::Vm(id))) else { return };
+        let Some(failure) = &pace.failure else { return };
+        let failures = pace.attempts;
 
         let message = Some(crate::report::message(failure.message.clone()));
         if vm.status.message != message {
@@ -316,7 +328,7 @@ impl<'a> Round<'a> {
         moves && self.memory.forced.contains(&(vm, epoch))
     }
 
-    fn tell_gone(&mut self) {
+    fn report_gone(&mut self) {
         self.memory.forced.retain(|&(vm, epoch)| {
             self.world.vms.contains_key(&(vm, epoch))
                 || self.state.evictions.contains_key(&(self.me, Unit::Vm(vm)))

@@ -45,11 +45,17 @@ fn app_check(state: &State, app: AppRecord<'_>, program: &Program) -> Check {
 pub fn routing(state: &State, me: NodeId) -> Routing {
     let Some(node) = state.nodes.get(&me) else { return Routing::default() };
     let mut builder = Builder { state, node, routing: Routing::default() };
-    state.apps().for_each(|app| builder.app(app));
-    state.each::<LoadBalancer>().for_each(|(resource, balancer)| builder.balancer(resource, balancer));
-    builder.shares();
-    state.each::<IscsiExport>().for_each(|(resource, export)| builder.iscsi_export(resource, export));
-    builder.certificates();
+    for app in state.apps() {
+        builder.add_app(app);
+    }
+    for (resource, balancer) in state.each::<LoadBalancer>() {
+        builder.add_balancer(resource, balancer);
+    }
+    builder.add_shares();
+    for (resource, export) in state.each::<IscsiExport>() {
+        builder.add_iscsi_export(resource, export);
+    }
+    builder.add_certificates();
 
     if builder.routing.login_host.is_some() {
         builder.routing.disabled_accounts = state.disabled_accounts().map(str::to_owned).collect();
@@ -100,18 +106,21 @@ impl Builder<'_> {
         Some(NodeAddress { node, address: self.state.nodes.get(&node)?.profile.mesh_address.ip() })
     }
 
-    fn site(&mut self, resource: &Resource, site: &Site) {
+    fn add_site(&mut self, resource: &Resource, site: &Site) {
         let settings = self.state.app_settings();
         self.routing.http = Some(everywhere(settings.http_port));
         self.routing.https = Some(everywhere(settings.https_port));
         self.routing.trusted_proxies = settings.trusted_proxies.iter().copied().collect();
 
-        let mut pool = pool_name(resource.key());
-        if !site.access.is_public() {
-            let pool = std::mem::take(&mut pool);
+        // Only the entry in `restricted` names the pool of a site that is not public. Its routes name none.
+        let pool = if site.access.is_public() {
+            pool_name(resource.key())
+        } else {
+            let pool = pool_name(resource.key());
             let access = self.state.rule_in_force(&site.access);
             self.routing.restricted.push(RestrictedSite { owner: resource.id, pool, access });
-        }
+            String::new()
+        };
 
         if !site.access.groups.is_empty() {
             self.routing.login_host = Some(format!("{LOGIN_LABEL}.{}", settings.domain));
@@ -125,7 +134,7 @@ impl Builder<'_> {
         }));
     }
 
-    fn app(&mut self, app: AppRecord<'_>) {
+    fn add_app(&mut self, app: AppRecord<'_>) {
         let state = self.state;
         let id = app.resource.id;
         if feasibility::ban_of_app(state, id, self.node).is_some() {
@@ -139,7 +148,7 @@ impl Builder<'_> {
             return;
         }
 
-        self.site(app.resource, &app.spec.site);
+        self.add_site(app.resource, &app.spec.site);
         let backend = |epoch: Epoch, node: NodeId, is_draining: bool| {
             let instance = app.status.instances.get(&epoch);
             let release = instance.and_then(|instance| app.status.releases.get(&instance.release));
@@ -185,15 +194,14 @@ impl Builder<'_> {
         self.routing.pools.insert(pool_name(app.resource.key()), pool);
     }
 
-    fn balancer(&mut self, resource: &Resource, balancer: &LoadBalancer) {
+    fn add_balancer(&mut self, resource: &Resource, balancer: &LoadBalancer) {
         let state = self.state;
         let members = state.balanced_vms(resource, balancer);
-        if members
-            .iter()
-            .any(|vm| feasibility::ban(state, Holding::Unit(Unit::Vm(vm.id)), self.node).is_some())
-        {
+        let is_banned = |vm| feasibility::ban(state, Holding::Unit(Unit::Vm(vm)), self.node).is_some();
+        if members.iter().any(|vm| is_banned(vm.id)) {
             return;
         }
+
         let backends = members.iter().filter_map(|vm| {
             let (network, address) = state.balanced_address(vm)?;
             Some(Backend {
@@ -205,6 +213,7 @@ impl Builder<'_> {
             })
         });
         let backends = backends.collect();
+
         // The router of a guest's node makes its connections, so they do not move with the guest.
         let moving = members
             .iter()
@@ -214,28 +223,30 @@ impl Builder<'_> {
 
         let host = match &balancer.front {
             Front::Http(site) => {
-                self.site(resource, site);
+                self.add_site(resource, site);
                 state.routes_of(site).into_iter().next().map(|route| route.host)
             }
-            Front::Tcp(port) => {
-                let listener = |port| TcpRoute {
+            Front::Tcp(Some(port)) => {
+                self.routing.listeners.push(TcpRoute {
                     namespace: None,
-                    address: everywhere(port),
+                    address: everywhere(*port),
                     pool: pool_name(resource.key()),
                     sources: balancer.sources.clone(),
-                };
-                self.routing.listeners.extend(port.map(listener));
+                });
                 None
             }
             Front::Private(front) => {
-                self.routing.listeners.extend(self.private_listener(resource, balancer, front));
+                if let Some(listener) = self.private_listener(resource, balancer, front) {
+                    self.routing.listeners.push(listener);
+                }
                 None
             }
-            Front::Closed => None,
+            Front::Tcp(None) | Front::Closed => None,
         };
         let host = host.unwrap_or_else(|| resource.name.to_string());
         let check =
             balancer.health_path.clone().map_or(Check::Connect, |path| Check::Succeeds { host, path });
+
         let LoadBalancer { is_sticky, is_round_robin, .. } = *balancer;
         let monitor = balancer.monitor.clone();
         let holds_requests = !migrating.is_empty();
@@ -273,7 +284,7 @@ impl Builder<'_> {
 
     /// Adds the routes of shares: for this node's own mounts, and for VMs at each share's address in their
     /// network.
-    fn shares(&mut self) {
+    fn add_shares(&mut self) {
         let state = self.state;
         let routers: Vec<(ResourceId, NetNumber)> = network::networks_here(state, self.node.id);
         for (resource, volume) in state.each::<Volume>() {
@@ -314,7 +325,7 @@ impl Builder<'_> {
     }
 
     /// Adds the route to an export's iSCSI portal, but only on the node that serves the volume.
-    fn iscsi_export(&mut self, resource: &Resource, export: &IscsiExport) {
+    fn add_iscsi_export(&mut self, resource: &Resource, export: &IscsiExport) {
         let state = self.state;
         let me = self.node.id;
         let volume = export.volume;
@@ -343,7 +354,7 @@ impl Builder<'_> {
         self.routing.pools.insert(pool, Pool { backends, project: resource.project, ..Pool::default() });
     }
 
-    fn certificates(&mut self) {
+    fn add_certificates(&mut self) {
         // The web console's ACME certificate is validated over HTTP, so the router must listen even if the
         // city has no applications.
         if let Some((_, console)) = self.state.console_certificate()

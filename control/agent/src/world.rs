@@ -105,15 +105,20 @@ impl World {
         self.orphans.clear();
 
         for fact in facts {
+            if unit_of(&fact).is_some_and(|unit| updated.contains(&unit)) {
+                continue;
+            }
+
             match fact {
-                _ if unit_of(&fact).is_some_and(|unit| updated.contains(&unit)) => {}
                 Fact::Vm(fact) => {
                     self.vms.insert((fact.vm, fact.epoch), fact);
                 }
                 Fact::ImageHeld { image } => {
                     self.images.insert(image);
                 }
-                Fact::ImageDigest { image, digest } => drop(self.image_digests.insert(image, digest)),
+                Fact::ImageDigest { image, digest } => {
+                    self.image_digests.insert(image, digest);
+                }
                 Fact::Orphan(orphan) => {
                     self.orphans.insert(orphan);
                 }
@@ -145,6 +150,7 @@ impl World {
             }
         }
 
+        // The observation confirms each removal, or refutes it by showing the unit.
         let mut removed = std::mem::take(&mut self.removed);
         removed.retain(|unit, removed| {
             removed.confirmed = true;
@@ -205,8 +211,12 @@ impl World {
             Fact::Disk { disk, seen } => {
                 self.disks.insert(disk, seen);
             }
-            Fact::Instance(fact) => drop(self.instances.insert(fact.key, fact.run)),
-            Fact::BuildStored { key, content } => drop(self.builds.insert(key, content)),
+            Fact::Instance(fact) => {
+                self.instances.insert(fact.key, fact.run);
+            }
+            Fact::BuildStored { key, content } => {
+                self.builds.insert(key, content);
+            }
             Fact::AppSupport(support) => self.app_support = support,
             Fact::Processor(processor) => self.processor = Some(processor),
             Fact::Migration(MigrationFact { vm, epoch, run }) => {
@@ -231,7 +241,9 @@ impl World {
                 self.images.insert(image);
                 self.image_digests.remove(&image);
             }
-            Fact::ImageDigest { image, digest } => drop(self.image_digests.insert(image, digest)),
+            Fact::ImageDigest { image, digest } => {
+                self.image_digests.insert(image, digest);
+            }
             Fact::ImageGone { image } => {
                 self.images.remove(&image);
             }
@@ -279,7 +291,10 @@ impl World {
             | Op::RebootVm { .. }
             | Op::RemoveDisk { .. } => {}
         }
-        facts.into_iter().for_each(|fact| self.learn(fact));
+
+        for fact in facts {
+            self.learn(fact);
+        }
     }
 
     fn forget(&mut self, unit: Unit, up_to: Epoch) {

@@ -80,6 +80,10 @@ fn words(list: &str) -> impl Iterator<Item = &str> {
     list.split_whitespace()
 }
 
+fn is_listed(list: &str, word: &str) -> bool {
+    words(list).any(|listed| listed == word)
+}
+
 fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
@@ -87,12 +91,12 @@ fn is_digits(text: &str) -> bool {
 /// Strips the last suffix from a file name if it is one of [`ENDINGS`].
 fn without_ending(name: &str) -> Option<&str> {
     let (start, ending) = name.rsplit_once(['.', '-'])?;
-    (is_digits(ending) || words(ENDINGS).any(|word| word == ending)).then_some(start)
+    (is_digits(ending) || is_listed(ENDINGS, ending)).then_some(start)
 }
 
 fn is_copy_of_code(name: &str) -> bool {
     let ending = name.rsplit_once(".php").and_then(|(_, rest)| rest.strip_prefix(['.', '_', '-']));
-    ending.is_some_and(|ending| is_digits(ending) || words(COPIES_OF_CODE).any(|word| word == ending))
+    ending.is_some_and(|ending| is_digits(ending) || is_listed(COPIES_OF_CODE, ending))
 }
 
 impl Private {
@@ -102,20 +106,21 @@ impl Private {
         let name = path.rsplit('/').next().unwrap_or_default();
         let has_extension = |list: &str| {
             let mut forms = std::iter::successors(Some(name), |name| without_ending(name));
-            forms
-                .any(|form| form.rsplit_once('.').is_some_and(|(_, own)| words(list).any(|word| word == own)))
+            forms.any(|form| form.rsplit_once('.').is_some_and(|(_, own)| is_listed(list, own)))
         };
 
-        let listed = LIST.iter().find(|(_, extensions, names)| {
-            words(names).any(|word| word == name) || has_extension(extensions)
-        });
+        let listed =
+            LIST.iter().find(|(_, extensions, names)| is_listed(names, name) || has_extension(extensions));
         let is_backup = name.ends_with(['~', '#']) || is_copy_of_code(name);
         let is_hidden = path.split('/').any(|part| part.starts_with('.') && part != WELL_KNOWN);
-        match listed {
-            Some((kind, _, _)) => Some(*kind),
-            None if is_backup => Some(Self::Backup),
-            None if is_hidden => Some(Self::Hidden),
-            None => None,
+        if let Some((kind, _, _)) = listed {
+            Some(*kind)
+        } else if is_backup {
+            Some(Self::Backup)
+        } else if is_hidden {
+            Some(Self::Hidden)
+        } else {
+            None
         }
     }
 
@@ -140,17 +145,20 @@ impl Private {
 /// A regular expression for PCRE and Java that matches an entire path exactly when [`Private::by_name`]
 /// classifies it as private. It contains no blank, quotation mark or `#`.
 pub fn name_pattern() -> String {
-    fn any<'a>(lists: impl IntoIterator<Item = &'a str>) -> String {
+    fn alternatives<'a>(lists: impl IntoIterator<Item = &'a str>) -> String {
         lists.into_iter().flat_map(words).collect::<Vec<_>>().join("|").replace('.', r"\.")
     }
 
-    let extensions = any(LIST.map(|(_, extensions, _)| extensions));
-    let names = any(LIST.map(|(_, _, names)| names));
-    let endings = any([ENDINGS]);
-    let copies = any([COPIES_OF_CODE]);
-    let public = any([WELL_KNOWN]);
+    let extensions = alternatives(LIST.map(|(_, extensions, _)| extensions));
+    let names = alternatives(LIST.map(|(_, _, names)| names));
+    let endings = alternatives([ENDINGS]);
+    let copies = alternatives([COPIES_OF_CODE]);
+    let public = alternatives([WELL_KNOWN]);
+
+    // A private extension with its endings, a copy of a PHP file, or an editor's `~` or `#` (`\x23`).
     let by_end =
         format!(r"\.(?:{extensions})(?:[.-](?:{endings}|[0-9]+))*|\.php[._-](?:{copies}|[0-9]+)|[~\x23]");
+    // After any directories: a hidden name and all below it, a listed name, or a name with such an end.
     format!(r"(?is:(?:.*/)?(?:(?!{public}(?:/|$))\..*|{names}|[^/]*(?:{by_end})))")
 }
 

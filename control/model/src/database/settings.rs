@@ -136,7 +136,9 @@ pub fn find(engine: Engine, name: &str) -> Option<&'static Setting> {
 /// Returns those of a database's settings that are known and valid, with their values in canonical form.
 pub fn valid(engine: Engine, settings: &Settings, memory_mib: u64) -> Vec<(&'static Setting, String)> {
     let check = |setting: &'static Setting| {
-        Some((setting, setting.values.parse(settings.get(setting.name)?, memory_mib)?))
+        let stated = settings.get(setting.name)?;
+        let canonical = setting.values.parse(stated, memory_mib)?;
+        Some((setting, canonical))
     };
     all(engine).iter().filter_map(check).collect()
 }
@@ -146,7 +148,7 @@ pub fn default_max_connections(memory_mib: u64) -> u64 {
 }
 
 /// Parses a number with one of these units, and multiplies it by the unit's factor.
-fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
+fn parse_quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let (_, factor) = units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim()))?;
     number.parse::<u64>().ok()?.checked_mul(*factor)
@@ -156,7 +158,7 @@ fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
 pub fn size_kib(text: &str) -> Option<u64> {
     let text = text.to_ascii_lowercase();
     let text = text.strip_suffix("ib").or_else(|| text.strip_suffix('b')).unwrap_or(&text);
-    quantity(text, &[("k", 1), ("m", 1 << 10), ("g", 1 << 20)])
+    parse_quantity(text, &[("k", 1), ("m", 1 << 10), ("g", 1 << 20)])
 }
 
 fn size_text(kib: u64) -> String {
@@ -178,6 +180,7 @@ pub fn is_zone_name(text: &str) -> bool {
     text.len() <= 64 && text.starts_with(|c: char| c.is_ascii_uppercase()) && text.chars().all(is_plain)
 }
 
+/// Whether `text` is an offset from `-12:59` to `+12:59`.
 fn is_offset(text: &str) -> bool {
     matches!(text.as_bytes(), [b'+' | b'-', b'0', b'0'..=b'9', b':', b'0'..=b'5', b'0'..=b'9'])
         || matches!(text.as_bytes(), [b'+' | b'-', b'1', b'0'..=b'2', b':', b'0'..=b'5', b'0'..=b'9'])
@@ -201,21 +204,16 @@ impl Values {
                 .map(size_text),
             Self::Duration { .. } if text == "0" => Some("0".into()),
             Self::Duration { min_ms } => {
-                let ms = quantity(text, &[("ms", 1), ("s", 1_000), ("min", 60_000), ("h", 3_600_000)]);
+                let ms = parse_quantity(text, &[("ms", 1), ("s", 1_000), ("min", 60_000), ("h", 3_600_000)]);
                 ms.filter(|ms| (min_ms..=DAY_MS).contains(ms)).map(duration_text)
             }
             Self::OneOf(choices) => choice(choices, text).map(str::to_owned),
             Self::SomeOf(choices) => {
                 let parts = text.split(',').filter(|part| !part.is_empty());
                 let chosen = parts.map(|part| choice(choices, part)).collect::<Option<Vec<_>>>()?;
-                Some(
-                    choices
-                        .iter()
-                        .copied()
-                        .filter(|choice| chosen.contains(choice))
-                        .collect::<Vec<_>>()
-                        .join(","),
-                )
+                let in_listed_order: Vec<&str> =
+                    choices.iter().copied().filter(|choice| chosen.contains(choice)).collect();
+                Some(in_listed_order.join(","))
             }
             Self::TimeZone => is_zone_name(text).then(|| text.to_owned()),
             Self::TimeZoneOrOffset => (is_zone_name(text) || is_offset(text)).then(|| text.to_owned()),

@@ -208,14 +208,8 @@ impl HasSecrets for Spec {
             }
             Self::AppSettings(settings) => {
                 let account = settings.acme.iter().flat_map(|acme| acme.keys());
-                settings
-                    .wildcard
-                    .iter()
-                    .map(|issued| &issued.key)
-                    .chain(account)
-                    .chain(settings.outbound_secrets())
-                    .map(String::as_bytes)
-                    .collect()
+                let wildcard = settings.wildcard.iter().map(|issued| &issued.key);
+                wildcard.chain(account).chain(settings.outbound_secrets()).map(String::as_bytes).collect()
             }
             Self::ExternalNetwork(_)
             | Self::Network(_)
@@ -247,11 +241,8 @@ impl HasSecrets for Spec {
             Self::AppSettings(settings) => {
                 settings.wildcard.iter_mut().for_each(|issued| issued.key.replace_secrets(replace));
                 settings.outbound_secrets_mut().for_each(|secret| secret.replace_secrets(replace));
-                settings
-                    .acme
-                    .iter_mut()
-                    .flat_map(|acme| acme.keys_mut())
-                    .for_each(|key| key.replace_secrets(replace));
+                let account = settings.acme.iter_mut().flat_map(|acme| acme.keys_mut());
+                account.for_each(|key| key.replace_secrets(replace));
             }
             Self::ExternalNetwork(_)
             | Self::Network(_)

@@ -109,6 +109,7 @@ impl Perimeter {
         steps.extend(RESERVED.map(|text| Step::Reserved(text.parse().expect("the constant is a range"))));
         steps.extend([Step::PlatformPorts, Step::Allowances]);
         if network.uplinks.iter().any(|uplink| uplink.reaches_servers) {
+            // A server outside this one's subnets is opened by its address alone.
             let routed =
                 members.iter().filter(|member| !subnets.iter().any(|subnet| subnet.contains(**member)));
             let routed = routed.filter_map(|member| IpRange::new(*member, 32).ok());

@@ -55,11 +55,14 @@ impl Series<'_> {
         }
 
         let count = u64::from(count);
-        let expected = (count * length_ms).div_ceil(self.every_ms.max(length_ms));
-        let ranked = periods.into_iter().rev().zip(0u64..);
-        let kept =
-            ranked.filter(|((period, _), rank)| *rank <= expected || period + count >= number(self.now));
-        kept.map(|((_, positions), _)| positions).collect()
+        let periods_expected = (count * length_ms).div_ceil(self.every_ms.max(length_ms));
+        let mut retained = Vec::new();
+        for ((period, positions), later_periods) in periods.into_iter().rev().zip(0u64..) {
+            if later_periods <= periods_expected || period + count >= number(self.now) {
+                retained.push(positions);
+            }
+        }
+        retained
     }
 }
 
@@ -110,9 +113,15 @@ impl BackupRetention {
             kept.extend(of_day.iter().filter(|index| is_pitr_range(**index)));
         }
 
+        // The last two days also keep the first backup of each hour, and their newest backups.
         let recent: BTreeSet<usize> = days.iter().take(2).flatten().copied().collect();
         let mut hours = BTreeSet::new();
-        kept.extend(recent.iter().filter(|index| hours.insert(range_end(**index).0 / HOUR_MS)));
+        for &index in &recent {
+            let is_first_of_hour = hours.insert(range_end(index).0 / HOUR_MS);
+            if is_first_of_hour {
+                kept.insert(index);
+            }
+        }
         kept.extend(recent.iter().rev().take(RECENT_KEPT));
 
         if self.weeks > 0 {
@@ -130,21 +139,27 @@ impl FromStr for BackupRetention {
     type Err = Text;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let form = texts::write_days_weeks_months_each;
+        let malformed = texts::write_days_weeks_months_each;
 
         let mut retention = Self { days: 0, weeks: 0, months: 0 };
         for part in text.split(',').map(str::trim) {
-            let (number, unit) = part.split_at(part.find(|c: char| !c.is_ascii_digit()).ok_or_else(form)?);
+            let unit_start = part.find(|c: char| !c.is_ascii_digit()).ok_or_else(malformed)?;
+            let (number, unit) = part.split_at(unit_start);
             let (field, scale) = match unit.trim().to_ascii_lowercase().as_str() {
                 "d" | "days" => (&mut retention.days, 1),
                 "w" | "weeks" => (&mut retention.weeks, 1),
                 "m" | "months" => (&mut retention.months, 1),
                 "y" | "years" => (&mut retention.months, 12),
-                _ => return Err(form()),
+                _ => return Err(malformed()),
             };
 
             let count = number.parse::<u16>().ok().and_then(|count| count.checked_mul(scale));
-            *field = count.filter(|count| *count > 0 && *field == 0).ok_or_else(form)?;
+            let count = count.ok_or_else(malformed)?;
+            let is_repeated = *field != 0;
+            if count == 0 || is_repeated {
+                return Err(malformed());
+            }
+            *field = count;
         }
         Ok(retention)
     }

@@ -77,6 +77,7 @@ impl Content {
             return true;
         }
 
+        // A moving average, in which the newest answer has a sixteenth of the weight.
         self.usual_ms = if is_known { (15 * self.usual_ms + waited_ms) / 16 } else { waited_ms };
         self.quick_at_ms = now_ms;
         false
@@ -186,6 +187,13 @@ pub(super) fn is_widespread(misses: &[(u64, &Miss)], addresses_min: usize) -> bo
         && lasted_ms >= LASTS_MS_MIN
 }
 
+/// Describes the failures, with the last of the misses as their example.
+fn failing(misses: &[(u64, &Miss)], failures: u64, requests: u64) -> Option<Failing> {
+    let &(_, example) = misses.last()?;
+    let Miss { method, path, fault, .. } = example.clone();
+    Some(Failing { failures, requests, method, path, fault })
+}
+
 /// Judges whether two in three requests for inner pages miss them. Misses that are older than `age_ms_max` prove nothing.
 pub fn missing(reports: &[Traffic], age_ms_max: u64) -> Option<Missing> {
     let (failures, requests) = share(reports, |views| views.missed, |views| views.found);
@@ -200,8 +208,7 @@ pub fn missing(reports: &[Traffic], age_ms_max: u64) -> Option<Missing> {
         if !is_widespread(misses, addresses_min) {
             return None;
         }
-        let Miss { method, path, fault, .. } = misses.last()?.1.clone();
-        Some(Failing { failures, requests, method, path, fault })
+        failing(misses, failures, requests)
     };
     let lost: Vec<(u64, &Miss)> = misses.iter().filter(|(_, miss)| !miss.follows_release).copied().collect();
     describe(&lost).map(Missing::Lost).or_else(|| describe(&misses).map(Missing::Removed))
@@ -216,8 +223,7 @@ pub fn missing_assets(reports: &[Traffic], age_ms_max: u64) -> Option<Failing> {
         return None;
     }
 
-    let Miss { method, path, fault, .. } = misses.last()?.1.clone();
-    Some(Failing { failures, requests, method, path, fault })
+    failing(&misses, failures, requests)
 }
 
 /// Judges whether half of the pages are slow, and have been for more than a moment.

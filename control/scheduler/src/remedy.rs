@@ -41,10 +41,10 @@ fn obstacle_if<'a>(
     board: &Board<'a>,
     unit: impl Placeable<'a>,
     slot: &Slot<'_>,
-    mend: impl Fn(&mut Node),
+    fix: impl Fn(&mut Node),
 ) -> Option<Obstacle> {
     let mut node = slot.node.clone();
-    mend(&mut node);
+    fix(&mut node);
     unit.obstacle(board, &Slot { node: &node, ..*slot })
 }
 
@@ -81,7 +81,7 @@ fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Op
         let obstacle = unit.obstacle(board, slot)?;
         let victims = match obstacle {
             Obstacle::Vcpus { .. } | Obstacle::Memory { .. } | Obstacle::Disk { .. } => {
-                victims(state, slot, unit.project()?, unit.needs(board))?
+                choose_victims(state, slot, unit.project()?, unit.needs(board))?
             }
             Obstacle::Down
             | Obstacle::Cordoned
@@ -101,7 +101,8 @@ fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Op
         };
 
         let memory_mib: u64 = victims.iter().map(|victim| victim.spec.resources.memory_mib).sum();
-        Some(((victims.len(), memory_mib, slot.node.id), slot, victims))
+        let cost = (victims.len(), memory_mib, slot.node.id);
+        Some((cost, slot, victims))
     });
 
     let (_, slot, victims) = offers.min_by_key(|(cost, ..)| *cost)?;
@@ -114,7 +115,7 @@ fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Op
 
 /// The project's VMs on the node whose deletion makes room: the smallest single one that suffices, or else the
 /// largest ones together.
-fn victims<'a>(
+fn choose_victims<'a>(
     state: &'a State,
     slot: &Slot<'_>,
     project: ProjectId,
@@ -223,9 +224,9 @@ fn add_node<'a, P: Placeable<'a>>(board: &Board<'a>, unit: P) -> Text {
         wanted = terms::in_zone(&zone, &wanted);
     }
 
-    let largest = board.slots.iter().filter(|slot| slot.node.profile.compute.runs_vms());
-    let too_large = !largest.clone().any(|slot| slot.offered.holds(needs));
-    match largest.max_by_key(|slot| (slot.offered.memory_mib, slot.offered.vcpus)) {
+    let hosts = board.slots.iter().filter(|slot| slot.node.profile.compute.runs_vms());
+    let too_large = !hosts.clone().any(|slot| slot.offered.holds(needs));
+    match hosts.max_by_key(|slot| (slot.offered.memory_mib, slot.offered.vcpus)) {
         Some(slot) if too_large => {
             let name = &slot.node.profile.name;
             let Resources { vcpus, memory_mib, disk_mib } = slot.offered;

@@ -57,23 +57,25 @@ fn next_step<'a>(
     }
 
     let replicas = replicas(round, status, disks);
-    copies.next_step(&replicas, round, board).or_else(|| {
-        // A replica makes room for its successor only if another one can be read now. If that one is on a leaving disk too,
-        // it moves afterwards.
-        let is_there = |node: NodeId| state.is_there(node, &status.replicas[&node]);
-        let is_source = |replica: &Replica| {
-            let remains = replica.is_unwanted || copies.stays(replica, round);
-            replica.has_everything && remains && is_there(replica.node) && !round.is_suspected(replica.node)
-        };
+    if let Some(step) = copies.next_step(&replicas, round, board) {
+        return Some(step);
+    }
 
-        let gives_way = |replica: &&Replica| {
-            (replica.is_removable || !is_there(replica.node))
-                && replicas.iter().any(|other| other.node != replica.node && is_source(other))
-                && leaving_disk(status, disks, replica.node)
-                    .is_some_and(|disk| moves_within(state, id, volume, replica.node, disk))
-        };
-        replicas.iter().find(gives_way).map(|replica| copies.removal(replica.node))
-    })
+    // A replica makes room for its successor only if another one can be read now. If that one is on a leaving disk too,
+    // it moves afterwards.
+    let is_there = |node: NodeId| state.is_there(node, &status.replicas[&node]);
+    let is_source = |replica: &Replica| {
+        let remains = replica.is_unwanted || copies.stays(replica, round);
+        replica.has_everything && remains && is_there(replica.node) && !round.is_suspected(replica.node)
+    };
+
+    let gives_way = |replica: &&Replica| {
+        (replica.is_removable || !is_there(replica.node))
+            && replicas.iter().any(|other| other.node != replica.node && is_source(other))
+            && leaving_disk(status, disks, replica.node)
+                .is_some_and(|disk| moves_within(state, id, volume, replica.node, disk))
+    };
+    replicas.iter().find(gives_way).map(|replica| copies.removal(replica.node))
 }
 
 pub(crate) fn leaving_disks(round: &Round<'_>) -> LeavingDisks {
@@ -93,14 +95,14 @@ pub(crate) fn replicas(round: &Round<'_>, status: &VolumeStatus, disks: &Leaving
     let replicas = status.replicas.iter().map(|(&node, replica)| {
         let is_reachable = round.state.is_there(node, replica) && !round.is_suspected(node);
         let is_beside_head = status.head.is_some_and(|head| head.node == node);
+        // Do not remove a replica that may hold the only intact copy of a block or of a snapshot.
+        let may_have_only_block =
+            status.is_current(node) && status.with_damaged_blocks().any(|damaged| damaged != node);
         Replica {
             node,
             has_everything: status.is_current(node) && has_snapshots(round, status, node, replica.since),
             is_unwanted: leaving_disk(status, disks, node).is_some(),
-            // Do not remove a replica that may hold the only intact copy of a block or of a snapshot.
-            is_removable: (!status.is_current(node)
-                || status.with_damaged_blocks().all(|damaged| damaged == node))
-                && !status.has_only_snapshot(node),
+            is_removable: !may_have_only_block && !status.has_only_snapshot(node),
             usefulness: 2 * u8::from(is_reachable) + u8::from(is_beside_head),
         }
     });

@@ -64,13 +64,18 @@ impl<'a> Plan<'_, 'a> {
             return Some(step);
         }
 
+        self.next_drain(&staying, &leaving, may_grow)
+    }
+
+    /// Chooses the instance to drain: one that has been replaced, one that blocks its replacement, or a surplus one.
+    fn next_drain(&self, staying: &[Placed<'a>], leaving: &[Placed<'a>], may_grow: bool) -> Option<AppStep> {
         if staying.iter().any(|(_, instance)| instance.run == InstanceRun::Starting) {
             return None;
         }
 
         let on_same_node =
             |node: NodeId| staying.iter().filter(|(_, instance)| instance.node == node).count();
-        let surplus = if staying.len() > wanted {
+        let surplus = if staying.len() > usize::from(self.app.status.wanted) {
             staying.iter().max_by_key(|(epoch, instance)| {
                 (!self.is_serving(instance), on_same_node(instance.node), Reverse(*epoch))
             })
@@ -81,22 +86,17 @@ impl<'a> Plan<'_, 'a> {
         // At the limit of twice the desired instances, no replacement can start. Drain an unhealthy instance
         // to make room for one.
         let sick = leaving.iter().find(|(_, instance)| !instance.is_healthy() && !may_grow);
-        let replaced = if self.serving(&staying) > 0 { leaving.first() } else { None };
+        let replaced = if self.serving(staying) > 0 { leaving.first() } else { None };
         let keeps_one = |(_, instance): &&Placed<'a>| {
-            !instance.is_healthy() || self.serving(&staying) > usize::from(self.is_serving(instance))
+            !instance.is_healthy() || self.serving(staying) > usize::from(self.is_serving(instance))
         };
         replaced.or(sick).or(surplus.filter(keeps_one)).map(|(epoch, _)| AppStep::Drain(*epoch))
     }
 
     /// Whether a database of the release has no working primary. A new instance would be no healthier than the old one.
     fn lacks_database(&self, release: u64) -> bool {
-        let bindings = self
-            .app
-            .status
-            .releases
-            .get(&release)
-            .into_iter()
-            .flat_map(|release| release.template.databases.values());
+        let Some(release) = self.app.status.releases.get(&release) else { return false };
+        let bindings = release.template.databases.values();
         let mut databases =
             bindings.filter_map(|binding| self.round.state.storage.databases.get(&binding.database));
         databases.any(|database| database.members.values().all(|member| member.phase != MemberPhase::Serving))

@@ -57,7 +57,7 @@ pub fn impact(
     let meanwhile = if is_drained { drained(&state, node, departure) } else { off.clone() };
 
     let leader = off.nodes_up().next().map_or(node, |other| other.id);
-    let chosen = is_drained.then(|| voters_after_drain(&meanwhile, voters, leader)).flatten();
+    let chosen = if is_drained { voters_after_drain(&meanwhile, voters, leader) } else { None };
     let voters = chosen.as_ref().unwrap_or(voters);
 
     let view = View {
@@ -112,7 +112,7 @@ fn drained(state: &State, node: NodeId, departure: Departure) -> State {
 fn voters_after_drain(state: &State, voters: &BTreeSet<NodeId>, leader: NodeId) -> Option<BTreeSet<NodeId>> {
     let caught_up = state.nodes_up().map(|node| node.id).collect();
     let view = VoterView { now: state.time, me: leader, voters: voters.clone(), caught_up };
-    has_quorum(state, voters).then(|| choose_voters(state, &view)).flatten()
+    if has_quorum(state, voters) { choose_voters(state, &view) } else { None }
 }
 
 struct Rehearsal<'a> {

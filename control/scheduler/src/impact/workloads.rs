@@ -32,10 +32,16 @@ impl<'a> Rehearsal<'a> {
         let state = self.round.state;
         let mut vms: Vec<&Vm> = state.vms_on(self.node).filter(|vm| !vm.is_deleting()).collect();
         evacuate::large_first(&mut vms);
-        if self.is_drained {
-            vms.retain(|vm| !self.drain_vm(vm));
+
+        let mut stranded = Vec::new();
+        for vm in vms {
+            let has_moved = self.is_drained && self.drain_vm(vm);
+            if !has_moved && vm.spec.power == Power::Running {
+                stranded.push(vm);
+            }
         }
-        for vm in vms.into_iter().filter(|vm| vm.spec.power == Power::Running) {
+
+        for vm in stranded {
             if let Some(effect) = self.fail_vm_over(vm) {
                 self.record(Subject::Vm(vm.id), effect);
             }
@@ -151,21 +157,15 @@ impl<'a> Rehearsal<'a> {
                 }
             }
 
-            // After a loss the share moves even to a cordoned node, and a share's server takes its application anyway.
-            let takes_it_anyway = |slot: &Slot<'_>| {
-                let open = Node { schedulable: true, ..slot.node.clone() };
-                let is_feasible = new.obstacle(&self.board, &Slot { node: &open, ..*slot }).is_none();
-                is_feasible && cannot_serve(slot).is_none()
-            };
-
-            if share.is_some()
-                && self.board.slots.iter().filter(|slot| self.is_left(slot.node.id)).any(takes_it_anyway)
+            if let Some(share) = share
+                && self.can_follow_share(new, share)
             {
                 return Some(self.after_failover(Pause::Restart));
             }
 
             return serving.is_empty().then(|| stop(Cause::NoPlace(obstacles), self.room_for(new, 1)));
         }
+
         if !serving.is_empty() {
             return None;
         }
@@ -177,6 +177,18 @@ impl<'a> Rehearsal<'a> {
             return Some(stop(Cause::OnlyCopy, Vec::new()));
         }
         Some(self.after_failover(Pause::Restart))
+    }
+
+    /// Whether a remaining node could run the instance and serve its share. After a loss the share moves even to a cordoned
+    /// node, and a share's server takes its application anyway.
+    fn can_follow_share(&self, new: NewInstance<'a>, share: ResourceId) -> bool {
+        let state = self.round.state;
+        let takes_both = |slot: &Slot<'_>| {
+            let open = Node { schedulable: true, ..slot.node.clone() };
+            let is_feasible = new.obstacle(&self.board, &Slot { node: &open, ..*slot }).is_none();
+            is_feasible && feasibility::obstacle_of_share_server(state, share, slot.node).is_none()
+        };
+        self.board.slots.iter().filter(|slot| self.is_left(slot.node.id)).any(takes_both)
     }
 
     pub(super) fn move_share_servers(&mut self) {

@@ -135,9 +135,12 @@ impl State {
     /// Records in an application's shares and databases whose data they hold. Called before a resource
     /// changes or is deleted; does nothing for other kinds.
     pub(crate) fn record_last_app(&mut self, key: ResourceKey) {
-        let app =
-            if key.kind == Kind::App && self.level >= Level::FIFTH { self.resources.get(&key) } else { None };
-        let used = app.map(|app| app.spec.uses()).unwrap_or_default();
+        if key.kind != Kind::App || self.level < Level::FIFTH {
+            return;
+        }
+        let Some(app) = self.resources.get(&key) else { return };
+
+        let used = app.spec.uses();
         for key in used.into_iter().filter(|key| matches!(key.kind, Kind::Volume | Kind::Database)) {
             let Some(data) = self.resources.get(&key) else { continue };
             let last_app = self.last_app_of(data).map(Box::new);

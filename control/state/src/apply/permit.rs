@@ -5,12 +5,12 @@ use scp_model::{Actor, Command, NodeId, Rejection, operation::OperationChange};
 use super::{Change, Verdict};
 
 pub(super) fn permit(change: &Change<'_>, command: &Command) -> Verdict {
-    let begins = matches!(command, Command::InitCity(_));
-    match (change.state.city.is_some(), begins) {
-        (false, false) => return Err(Rejection::NotInitialised),
-        (false, true) => return Ok(()),
-        (true, true) => return Err(Rejection::AlreadyInitialised),
-        (true, false) => {}
+    let is_init = matches!(command, Command::InitCity(_));
+    if change.state.city.is_none() {
+        return if is_init { Ok(()) } else { Err(Rejection::NotInitialised) };
+    }
+    if is_init {
+        return Err(Rejection::AlreadyInitialised);
     }
 
     let speaker = speaker(command);
@@ -24,7 +24,7 @@ pub(super) fn permit(change: &Change<'_>, command: &Command) -> Verdict {
         // A joining node is not a member yet; its token authorises it.
         (Actor::Node(_) | Actor::Leader(_) | Actor::Local(_), Speaker::Stranger) => Ok(()),
         (Actor::Node(actor), Speaker::Only(node) | Speaker::Node(node)) => {
-            member(change, actor)?;
+            require_member(change, actor)?;
             let own = actor == node;
             if own { Ok(()) } else { Err(forbidden(format!("node {actor} may not speak for node {node}"))) }
         }
@@ -35,12 +35,12 @@ pub(super) fn permit(change: &Change<'_>, command: &Command) -> Verdict {
             Err(forbidden(format!("only node {node} itself tells that")))
         }
         (Actor::Leader(actor) | Actor::Local(actor), Speaker::Node(_) | Speaker::Owner) => {
-            member(change, actor)
+            require_member(change, actor)
         }
     }
 }
 
-fn member(change: &Change<'_>, node: NodeId) -> Verdict {
+fn require_member(change: &Change<'_>, node: NodeId) -> Verdict {
     let known = change.state.nodes.contains_key(&node);
     if known { Ok(()) } else { Err(forbidden(format!("node {node} is not a member of the city"))) }
 }

@@ -118,7 +118,11 @@ impl Change<'_> {
         let template = &mut app.template;
         let mounted = template.mounts.iter_mut().map(|mount| &mut mount.share);
         let persistent = template.persistence.iter_mut().map(|persistence| &mut persistence.share);
-        mounted.chain(persistent).filter(|share| **share == lost).for_each(|share| *share = id);
+        for share in mounted.chain(persistent) {
+            if *share == lost {
+                *share = id;
+            }
+        }
         Ok(())
     }
 }

@@ -59,13 +59,18 @@ impl Change<'_> {
         };
 
         match task {
-            Some(task) => (task.phase, task.epoch) = (TaskPhase::Running, Some(key.epoch)),
+            Some(task) => {
+                task.phase = TaskPhase::Running;
+                task.epoch = Some(key.epoch);
+            }
             None => self.app_event(app, AppEvent::InstancePlaced { job, release: number, node }),
         }
         self.settle_on(Unit::Instance(key), node, takes);
 
         match port {
-            Ok(port) => drop(self.state.derived.instance_ports.insert(port, key)),
+            Ok(port) => {
+                self.state.derived.instance_ports.insert(port, key);
+            }
             Err(why) => self.fail_instance(key, &format!("it has no port on its network: {why}"), None),
         }
     }
@@ -82,8 +87,9 @@ impl Change<'_> {
 
         let program = &release.template.program;
         let newest = self.state.archive_for(program);
-        if status.next == Some(number) && status.instances.values().all(|instance| instance.release != number)
-        {
+        let is_first_instance = status.next == Some(number)
+            && status.instances.values().all(|instance| instance.release != number);
+        if is_first_instance {
             self.app_status(app).releases.get_mut(&number).expect(KNOWN).root = newest;
             return newest;
         }
@@ -114,7 +120,8 @@ impl Change<'_> {
             return Err(crate::apply::check::invalid("id", "another port has it"));
         }
 
-        self.make(id, project, &name, Spec::Port(port), None).map(|()| id)
+        self.make(id, project, &name, Spec::Port(port), None)?;
+        Ok(id)
     }
 
     /// Requires the instance's node to remove it.

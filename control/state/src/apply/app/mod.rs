@@ -173,9 +173,7 @@ impl Change<'_> {
         let root = self.state.archive_for(&template.program);
         let created_at = self.now();
         let status = self.app_status(id);
-        if let Some(release) = status.next.take().and_then(|next| status.releases.get_mut(&next)) {
-            release.phase = ReleasePhase::Cancelled;
-        }
+        cancel_rollout(status);
 
         if status.newest().is_some_and(|live| live.template == template) {
             return;
@@ -221,8 +219,12 @@ impl Change<'_> {
     /// Makes the next release live before it has started. If it failed as a rollout, the former release would
     /// start again, with its newer databases and the reverted files.
     pub(super) fn accept_reverted_files(&mut self, id: ResourceId) {
-        let status = self.state.apps.statuses.contains_key(&id).then(|| self.app_status(id));
-        let Some(release) = status.and_then(|status| status.releases.get_mut(&status.next?)) else { return };
+        if !self.state.apps.statuses.contains_key(&id) {
+            return;
+        }
+
+        let status = self.app_status(id);
+        let Some(release) = status.next.and_then(|next| status.releases.get_mut(&next)) else { return };
         release.is_staged = true;
         if release.code.is_some() {
             step::promote(self, id);
@@ -233,26 +235,23 @@ impl Change<'_> {
     pub(super) fn fail_release(&mut self, id: ResourceId, number: u64, why: impl Into<Text>) {
         let why = self.note_cause(why);
         let status = self.app_status(id);
-        if status.next.take_if(|next| *next == number).is_none() {
+        if status.next != Some(number) {
             return;
         }
 
+        status.next = None;
         status.releases.get_mut(&number).expect(KNOWN).phase = ReleasePhase::Failed(why.clone());
         let live = status.newest().map(|live| live.template.clone());
         self.app_event(id, AppEvent::ReleaseFailed { release: number, why });
 
         let app = self.state.app(id).expect(KNOWN);
-        let reverted = live.map(|template| {
-            let scale =
-                if template.local_share().is_some() { Scale { min: 1, max: 1 } } else { app.spec.scale };
-            Spec::App(App { template, scale, ..app.spec.clone() })
-        });
+        let Some(template) = live else { return };
+        let scale = if template.local_share().is_some() { Scale { min: 1, max: 1 } } else { app.spec.scale };
+        let spec = Spec::App(App { template, scale, ..app.spec.clone() });
 
         let exists =
             |key: &ResourceKey| self.state.resources.get(key).is_some_and(|resource| !resource.is_trashed());
-        if let Some(spec) =
-            reverted.filter(|spec| !app.resource.is_trashed() && spec.uses().iter().all(exists))
-        {
+        if !app.resource.is_trashed() && spec.uses().iter().all(exists) {
             self.respec(key_of(id), spec);
         }
     }
@@ -276,7 +275,9 @@ impl Change<'_> {
 
         let ended: Vec<u64> =
             tasks.iter().filter(|(_, task)| task.has_ended()).map(|(number, _)| *number).collect();
-        ended.iter().rev().skip(TASKS_KEPT).for_each(|number| drop(tasks.remove(number)));
+        for old in ended.iter().rev().skip(TASKS_KEPT) {
+            tasks.remove(old);
+        }
 
         if !is_cron {
             self.app_event(app, AppEvent::TaskCreated { task: number });
@@ -313,9 +314,7 @@ impl Change<'_> {
 
         self.remove_instances(id);
         let status = self.app_status(id);
-        if let Some(release) = status.next.take().and_then(|next| status.releases.get_mut(&next)) {
-            release.phase = ReleasePhase::Cancelled;
-        }
+        cancel_rollout(status);
 
         for task in status.tasks.values_mut().filter(|task| !task.has_ended()) {
             task.phase = TaskPhase::Failed { why: "the application was deleted".into(), exit_code: None };
@@ -336,15 +335,28 @@ impl Change<'_> {
         for (id, status) in self.state.apps.statuses.clone() {
             self.remove_instances(id);
             self.app_status(id).failures = None;
-            status.tasks.keys().for_each(|number| self.fail_task(id, *number, WHY, None));
-            status.next.into_iter().for_each(|number| self.fail_release(id, number, WHY));
+            for number in status.tasks.keys() {
+                self.fail_task(id, *number, WHY, None);
+            }
+            if let Some(number) = status.next {
+                self.fail_release(id, number, WHY);
+            }
         }
         self.settle_app_codes();
     }
 
     fn remove_instances(&mut self, app: ResourceId) {
         let epochs: Vec<Epoch> = self.app_status(app).instances.keys().copied().collect();
-        epochs.into_iter().for_each(|epoch| self.remove_instance(InstanceKey { app, epoch }));
+        for epoch in epochs {
+            self.remove_instance(InstanceKey { app, epoch });
+        }
+    }
+}
+
+fn cancel_rollout(status: &mut AppStatus) {
+    let Some(next) = status.next.take() else { return };
+    if let Some(release) = status.releases.get_mut(&next) {
+        release.phase = ReleasePhase::Cancelled;
     }
 }
 

@@ -44,13 +44,8 @@ impl Effect for StepApp {
         match &self.step {
             AppStep::Place { release, job, node } => change.place_instance(id, *release, *job, *node),
             AppStep::Drain(epoch) => {
-                change
-                    .app_status(id)
-                    .instances
-                    .get_mut(epoch)
-                    .expect(KNOWN)
-                    .draining_since
-                    .get_or_insert(now);
+                let instance = change.app_status(id).instances.get_mut(epoch).expect(KNOWN);
+                instance.draining_since.get_or_insert(now);
             }
             AppStep::Remove(epoch) => change.remove_instance(key(*epoch)),
             AppStep::Abandon { epoch, why } => change.abandon_instance(key(*epoch), why),
@@ -77,8 +72,8 @@ fn check(state: &State, app: AppRecord<'_>, step: &AppStep) -> Verdict {
     let AppRecord { spec, status, .. } = app;
     let is_up = |node: NodeId| state.nodes.get(&node).is_some_and(|node| node.is_up());
     let serving = |release: Option<u64>| {
-        let all = release.into_iter().flat_map(|release| status.web_of(release));
-        all.filter(|(_, instance)| instance.is_healthy() && is_up(instance.node))
+        let web = release.into_iter().flat_map(|release| status.web_of(release));
+        web.filter(|(_, instance)| instance.is_healthy() && is_up(instance.node))
             .map(|(epoch, _)| epoch)
             .collect::<Vec<Epoch>>()
     };
@@ -140,12 +135,14 @@ fn may_place(state: &State, app: AppRecord<'_>, number: u64, job: Job, node: Nod
         |number| status.releases.get(number).is_some_and(|release| release.template.persistence.is_some());
     let mut rivals =
         status.instances.values().filter(|instance| instance.release != number && instance.job.merges());
-    let is_due = is_due
-        && !(job.merges() && is_persistent(&number) && rivals.any(|rival| is_persistent(&rival.release)))
-        && local_share_of(template, job).is_none_or(|share| state.server_of(share) == Some(node));
+    let shares_files =
+        job.merges() && is_persistent(&number) && rivals.any(|rival| is_persistent(&rival.release));
+    let is_beside_share =
+        local_share_of(template, job).is_none_or(|share| state.server_of(share) == Some(node));
+    let is_allowed = is_due && !shares_files && is_beside_share;
 
     let node = match state.nodes.get(&node) {
-        Some(node) if is_due => node,
+        Some(node) if is_allowed => node,
         Some(_) | None => return Err(stale("no such instance is due")),
     };
     match feasibility::obstacle_of_job(state, app.resource.id, template, job, node, Room::of(state, node)) {
@@ -158,7 +155,8 @@ pub(super) fn promote(change: &mut Change<'_>, app: ResourceId) {
     let now = change.now();
     let status = change.app_status(app);
     let Some(release) = status.next.take() else { return };
-    if let Some(former) = status.live.replace(release).and_then(|former| status.releases.get_mut(&former)) {
+    let former = status.live.replace(release);
+    if let Some(former) = former.and_then(|former| status.releases.get_mut(&former)) {
         former.phase = ReleasePhase::Retired;
     }
 

@@ -71,7 +71,7 @@ impl Effect for ReportTarget {
     }
 }
 
-fn failed(before: Option<&AttemptFailure>, why: &str, at: Timestamp) -> AttemptFailure {
+fn next_failure(before: Option<&AttemptFailure>, why: &str, at: Timestamp) -> AttemptFailure {
     AttemptFailure {
         at,
         why: clipped(why, MESSAGE_BYTES_MAX),
@@ -79,12 +79,9 @@ fn failed(before: Option<&AttemptFailure>, why: &str, at: Timestamp) -> AttemptF
     }
 }
 
-fn fits(entry: &CatalogEntry) -> Verdict {
-    coded_bytes_within(
-        "entry",
-        scp_codec::to_payload(entry).map_or(usize::MAX, |payload| payload.len()),
-        ENTRY_BYTES_MAX,
-    )
+fn check_entry_size(entry: &CatalogEntry) -> Verdict {
+    let size = scp_codec::to_payload(entry).map_or(usize::MAX, |payload| payload.len());
+    coded_bytes_within("entry", size, ENTRY_BYTES_MAX)
 }
 
 impl State {
@@ -104,10 +101,10 @@ impl State {
                 self.backup_worker(key, self.time) == Some(node)
             }
             RepositoryReport::Saved { entry, .. } => {
-                fits(entry)?;
+                check_entry_size(entry)?;
                 self.backups.repositories.contains_key(key) && self.may_adopt(key, entry)
             }
-            RepositoryReport::Adopted(entries) => return entries.iter().try_for_each(fits),
+            RepositoryReport::Adopted(entries) => return entries.iter().try_for_each(check_entry_size),
             RepositoryReport::Discovered { .. } => self.may_discover(key),
             RepositoryReport::Expired(snapshots) => {
                 let repository = self.backups.repositories.get(key);
@@ -184,11 +181,12 @@ impl State {
         for object in entry.backup.objects() {
             let is_first = !repository.objects.contains_key(&object.subject);
             let status = repository.objects.entry(object.subject).or_default();
-            match self.saved_object(object.subject) {
-                Some(_) => (status.deleted_at, status.is_forgotten) = (None, false),
+            if self.saved_object(object.subject).is_some() {
+                status.deleted_at = None;
+                status.is_forgotten = false;
+            } else if is_first {
                 // The object was deleted during its first backup.
-                None if is_first => status.deleted_at = Some(now),
-                None => {}
+                status.deleted_at = Some(now);
             }
         }
 
@@ -230,8 +228,10 @@ impl State {
             }
 
             let Some(entry) = repository.catalog.remove(snapshot) else { continue };
-            vanished +=
-                u64::from(is_sole_writer || self.backups.lineage.ancestor(entry.backup.city).is_none());
+            let is_loss = is_sole_writer || self.backups.lineage.ancestor(entry.backup.city).is_none();
+            if is_loss {
+                vanished += 1;
+            }
 
             let status = repository.objects.entry(entry.backup.item.subject).or_default();
             status.vanished_at = status.vanished_at.max(Some(entry.backup.at));
@@ -242,15 +242,16 @@ impl State {
             repository.status.vanished = Some((self.time, vanished));
         }
 
-        if target
-            .reach
-            .values()
-            .filter_map(|reach| reach.fault.as_ref())
-            .any(|fault| fault.kind == TargetFaultKind::Full)
-        {
+        let mut faults = target.reach.values().filter_map(|reach| reach.fault.as_ref());
+        if faults.any(|fault| fault.kind == TargetFaultKind::Full) {
             repository.status.done_at.remove(&RepositoryTask::Prune);
         }
 
+        self.drop_unused_statuses(key, repository);
+    }
+
+    /// Drops the statuses of objects that exist neither in the city nor in a snapshot.
+    fn drop_unused_statuses(&self, key: &RepositoryKey, repository: &mut Repository) {
         let saved: BTreeSet<Subject> = repository
             .catalog
             .values()
@@ -259,8 +260,9 @@ impl State {
             .collect();
         let unused =
             repository.objects.keys().filter(|subject| !saved.contains(*subject) && **subject != key.owner());
-        for subject in unused.copied().filter(|subject| self.name_of(*subject).is_none()).collect::<Vec<_>>()
-        {
+        let unused: Vec<Subject> =
+            unused.copied().filter(|subject| self.name_of(*subject).is_none()).collect();
+        for subject in unused {
             repository.objects.remove(&subject);
         }
     }
@@ -286,16 +288,17 @@ impl Change<'_> {
             RepositoryReport::Saved { ticket, entry } => state.record_backup(&mut repository, *ticket, entry),
             RepositoryReport::Failed { ticket, item, why } => {
                 let status = repository.objects.entry(*item).or_default();
-                status.failure = Some(failed(status.failure.as_ref(), why, now));
+                status.failure = Some(next_failure(status.failure.as_ref(), why, now));
                 if let Some(ticket) = ticket {
                     repository.attempted(*item, *ticket, now);
                 }
             }
             RepositoryReport::Adopted(entries) => {
-                entries
-                    .iter()
-                    .filter(|entry| state.may_adopt(key, entry))
-                    .for_each(|entry| repository.add(entry));
+                for entry in entries {
+                    if state.may_adopt(key, entry) {
+                        repository.add(entry);
+                    }
+                }
                 if repository.catalog.is_empty() {
                     return;
                 }
@@ -330,7 +333,7 @@ impl Change<'_> {
                 state.list_repository(key, *locked_until);
             }
             RepositoryReport::Proved { objects, duration_ms, failure } => {
-                repository.proved(objects, *duration_ms, failure.as_deref(), now)
+                repository.record_proof(objects, *duration_ms, failure.as_deref(), now)
             }
         }
 
@@ -363,16 +366,16 @@ impl Repository {
     fn maintained(&mut self, task: RepositoryTask, failure: Option<&str>, now: Timestamp) {
         let before = self.status.failures.remove(&task);
         if let Some(why) = failure {
-            self.status.failures.insert(task, failed(before.as_ref(), why, now));
+            self.status.failures.insert(task, next_failure(before.as_ref(), why, now));
         } else {
             self.status.done_at.insert(task, now);
         }
     }
 
-    fn proved(&mut self, objects: &[Subject], duration_ms: u64, failure: Option<&str>, now: Timestamp) {
+    fn record_proof(&mut self, objects: &[Subject], duration_ms: u64, failure: Option<&str>, now: Timestamp) {
         for object in objects {
             let Some(status) = self.objects.get_mut(object) else { continue };
-            status.proof_failure = failure.map(|why| failed(status.proof_failure.as_ref(), why, now));
+            status.proof_failure = failure.map(|why| next_failure(status.proof_failure.as_ref(), why, now));
             if failure.is_none() {
                 status.proof = Some(RestoreProof { at: now, duration_ms });
             }
@@ -397,7 +400,11 @@ impl Repository {
 
         if why.is_some() {
             self.status.done_at.insert(RepositoryTask::Check, Timestamp(0));
-        } else if std::mem::take(&mut self.status.broken).keys().any(|snapshot| !self.knows(snapshot)) {
+            return;
+        }
+
+        let repaired = std::mem::take(&mut self.status.broken);
+        if repaired.keys().any(|snapshot| !self.knows(snapshot)) {
             // Schedule a listing of the repository's snapshots (the `Index` task), so that the repaired
             // snapshots are added to the catalog.
             self.status.done_at.entry(RepositoryTask::Index).and_modify(|at| *at = Timestamp(0));

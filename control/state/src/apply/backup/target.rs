@@ -58,19 +58,18 @@ impl Effect for ChangeTarget {
             }
             TargetChange::Remove => {
                 refuse(state.restore_hold(name))?;
-                state.repositories_of(name).iter().for_each(|key| state.drop_repository(key));
-                if let Some(TargetLocation::Partner { city }) =
-                    state.backups.targets.remove(name).map(|target| target.access.location)
-                {
+                for key in state.repositories_of(name) {
+                    state.drop_repository(&key);
+                }
+                let removed = state.backups.targets.remove(name);
+                if let Some(TargetLocation::Partner { city }) = removed.map(|target| target.access.location) {
                     state.residency.vaults.remove(&city);
                 }
                 state.backups.end_recovery(name);
             }
             TargetChange::Forget { project, objects } => {
-                return state.forget_backups(
-                    &RepositoryKey { target: name.clone(), project: Some(*project) },
-                    objects,
-                );
+                let key = RepositoryKey { target: name.clone(), project: Some(*project) };
+                return state.forget_backups(&key, objects);
             }
             TargetChange::RevealPassword => return Ok(()),
             TargetChange::EndRecovery => state.backups.end_recovery(name),
@@ -129,10 +128,13 @@ impl State {
         self.accepts_target(name, setup)?;
 
         for (other, known) in &self.backups.targets {
-            match (other == name, known.access.identity == access.identity) {
-                (true, false) => return Err(message::other_target_there(name).invalid("url")),
-                (false, true) => return Err(message::target_added_already(other).invalid("url")),
-                (true, true) | (false, false) => {}
+            let is_same_name = other == name;
+            let is_same_identity = known.access.identity == access.identity;
+            if is_same_name && !is_same_identity {
+                return Err(message::other_target_there(name).invalid("url"));
+            }
+            if !is_same_name && is_same_identity {
+                return Err(message::target_added_already(other).invalid("url"));
             }
         }
 
@@ -386,36 +388,30 @@ impl BackupTables {
     /// Resets future timestamps after a clock correction. Catalog entries keep their times, because the
     /// snapshots in the repository do too.
     pub(in crate::apply) fn correct_time(&mut self, to: Timestamp) {
-        let back = |at: &mut Timestamp| *at = (*at).min(to);
+        let rewind = |at: &mut Timestamp| *at = (*at).min(to);
         each(&mut self.targets, |target| {
-            [&mut target.added_at, &mut target.requested_at].into_iter().for_each(back);
+            [&mut target.added_at, &mut target.requested_at].into_iter().for_each(rewind);
             target.locks = Default::default();
-            target.reach.values_mut().for_each(|reach| back(&mut reach.since));
+            target.reach.values_mut().for_each(|reach| rewind(&mut reach.since));
         });
         each(&mut self.repositories, |repository| {
             let status = &mut repository.status;
-            status.done_at.values_mut().chain(status.broken.values_mut()).for_each(back);
-            status.failures.values_mut().for_each(|failure| back(&mut failure.at));
+            status.done_at.values_mut().chain(status.broken.values_mut()).for_each(rewind);
+            status.failures.values_mut().for_each(|failure| rewind(&mut failure.at));
 
-            status.damage.iter_mut().for_each(|(since, _)| back(since));
-            status.vanished.iter_mut().for_each(|(at, _)| back(at));
+            status.damage.iter_mut().for_each(|(since, _)| rewind(since));
+            status.vanished.iter_mut().for_each(|(at, _)| rewind(at));
             each(&mut repository.objects, |status| {
                 if status.turn > to {
                     status.turn = Timestamp(0);
                 }
 
-                status
-                    .saved_at
-                    .iter_mut()
-                    .chain(&mut status.deleted_at)
-                    .chain([&mut status.reread_at])
-                    .for_each(back);
-                status
-                    .failure
-                    .iter_mut()
-                    .chain(&mut status.proof_failure)
-                    .for_each(|failure| back(&mut failure.at));
-                status.proof.iter_mut().for_each(|proof| back(&mut proof.at));
+                status.saved_at.iter_mut().for_each(rewind);
+                status.deleted_at.iter_mut().for_each(rewind);
+                rewind(&mut status.reread_at);
+                status.failure.iter_mut().for_each(|failure| rewind(&mut failure.at));
+                status.proof_failure.iter_mut().for_each(|failure| rewind(&mut failure.at));
+                status.proof.iter_mut().for_each(|proof| rewind(&mut proof.at));
             });
         });
     }

@@ -25,49 +25,49 @@ impl Effect for CorrectTime {
         let state = &mut *change.state;
         state.time = to;
 
-        let back = |at: &mut Timestamp| *at = (*at).min(to);
+        let rewind = |at: &mut Timestamp| *at = (*at).min(to);
         each(&mut state.nodes, |node| {
-            node.outage_hold.iter_mut().for_each(|hold| back(&mut hold.since));
+            node.outage_hold.iter_mut().for_each(|hold| rewind(&mut hold.since));
             if let Liveness::Down { since, .. } = &mut node.liveness {
-                back(since);
+                rewind(since);
             }
         });
 
-        each(&mut state.tenancy.users, |user| back(&mut user.tokens_valid_from));
+        each(&mut state.tenancy.users, |user| rewind(&mut user.tokens_valid_from));
         each(&mut state.compute.vms, |vm| {
-            back(&mut vm.status.since);
-            vm.placement.iter_mut().for_each(|placement| back(&mut placement.since));
+            rewind(&mut vm.status.since);
+            vm.placement.iter_mut().for_each(|placement| rewind(&mut placement.since));
         });
 
-        each(&mut state.evictions, |eviction| back(&mut eviction.since));
+        each(&mut state.evictions, |eviction| rewind(&mut eviction.since));
         each(&mut state.storage.volumes, |volume| {
-            volume.replicas.values_mut().for_each(|replica| back(&mut replica.since));
+            volume.replicas.values_mut().for_each(|replica| rewind(&mut replica.since));
         });
         each(&mut state.storage.databases, |database| {
-            back(&mut database.since);
-            database.members.values_mut().for_each(|member| back(&mut member.since));
+            rewind(&mut database.since);
+            database.members.values_mut().for_each(|member| rewind(&mut member.since));
         });
 
         each(&mut state.apps.statuses, |status| {
             let status = Arc::make_mut(status);
-            back(&mut status.scaled_at);
-            status.cron_handled.values_mut().for_each(back);
+            rewind(&mut status.scaled_at);
+            status.cron_handled.values_mut().for_each(rewind);
             for instance in status.instances.values_mut() {
-                back(&mut instance.since);
-                instance.draining_since.iter_mut().for_each(back);
+                rewind(&mut instance.since);
+                instance.draining_since.iter_mut().for_each(rewind);
             }
         });
-        each(&mut state.residency.holdings, |held| back(&mut held.since));
+        each(&mut state.residency.holdings, |held| rewind(&mut held.since));
 
         for past in state.residency.past_holdings.iter_mut() {
-            back(&mut past.held.since);
-            back(&mut past.until);
+            rewind(&mut past.held.since);
+            rewind(&mut past.until);
         }
 
-        back(&mut state.residency.holdings_known_from);
+        rewind(&mut state.residency.holdings_known_from);
         each(&mut state.residency.outside, |copy| {
-            back(&mut copy.since);
-            copy.end.iter_mut().for_each(|end| back(&mut end.at));
+            rewind(&mut copy.since);
+            copy.end.iter_mut().for_each(|end| rewind(&mut end.at));
         });
 
         // Move the end of maintenance back with the clock, so that it lasts no longer than requested.
@@ -96,6 +96,7 @@ impl Effect for CorrectTime {
     }
 }
 
+/// Changes every value of a table in place.
 pub(in crate::apply) fn each<K: Ord + Clone, V: Clone>(
     table: &mut OrdMap<K, V>,
     mut amend: impl FnMut(&mut V),

@@ -158,9 +158,15 @@ impl State {
         };
 
         let subject = Subject::Project(project);
+        // The id of an erased project is never used again.
+        if matches!(command, Command::CreateProject(_)) {
+            return Err(Rejection::IdTaken { subject });
+        }
+        if !self.is_being_erased(project) {
+            return Ok(());
+        }
+
         let is_allowed = match command {
-            Command::CreateProject(_) => return Err(Rejection::IdTaken { subject }),
-            _ if !self.is_being_erased(project) => true,
             Command::EraseProject(_) | Command::RecordAttempt(_) => true,
             // Allow deleting a backup schedule, and approving that, so that an erasure can finish when its
             // backup folder is lost.

@@ -60,11 +60,10 @@ impl Effect for RemoveDisk {
         };
 
         let name = disk.seen.name.clone();
-        let lost = lost_with(change.state, self.node, self.disk);
-        if let Some(volume) = lost
-            .iter()
-            .find(|resource| !resource.is_trashed() || change.state.is_needed_by_snapshot(resource.key()))
-        {
+        let lost = volumes_lost_with(change.state, self.node, self.disk);
+        let is_needed =
+            |volume: &Resource| !volume.is_trashed() || change.state.is_needed_by_snapshot(volume.key());
+        if let Some(volume) = lost.iter().find(|volume| is_needed(volume)) {
             let is_faulty = disk.faulty_since.is_some();
             return Err(Rejection::DiskNeeded { disk: name, volume: volume.name.clone(), is_faulty });
         }
@@ -76,7 +75,10 @@ impl Effect for RemoveDisk {
         }
 
         let lost: Vec<ResourceKey> = lost.into_iter().chain(databases).map(Resource::key).collect();
-        lost.into_iter().for_each(|key| change.purge(key, PurgeReason::StorageRemoved));
+        for resource in lost {
+            change.purge(resource, PurgeReason::StorageRemoved);
+        }
+
         change.state.storage.disks.get_mut(&key).expect("the disk was found above").is_leaving = true;
         change.event(
             Subject::Node(self.node),
@@ -89,7 +91,7 @@ impl Effect for RemoveDisk {
 }
 
 /// The volumes that the city would lose with a disk.
-fn lost_with(state: &State, node: NodeId, disk: DiskId) -> Vec<&Resource> {
+fn volumes_lost_with(state: &State, node: NodeId, disk: DiskId) -> Vec<&Resource> {
     let is_faulty = state.storage.disks.get(&(node, disk)).is_some_and(|disk| disk.faulty_since.is_some());
     let only = state.copies_on(node, disk).filter(|(volume, _)| state.is_only_copy(*volume, node));
     let lost = only.filter(|(volume, _)| is_faulty || !can_be_copied(state, *volume));
@@ -143,14 +145,14 @@ fn clip(seen: &DiskSeen) -> DiskSeen {
 pub(in crate::apply) fn disks_seen(
     change: &mut Change<'_>,
     node: NodeId,
-    found: &BTreeMap<DiskId, DiskSeen>,
+    reported: &BTreeMap<DiskId, DiskSeen>,
 ) {
     let known: Vec<(DiskId, Disk)> =
         change.state.disks_on(node).map(|(id, disk)| (id, disk.clone())).collect();
     let mut is_news = false;
     for (id, disk) in known {
         let is_empty = change.state.promised_on(node, id) == 0;
-        let seen = match found.get(&id) {
+        let seen = match reported.get(&id) {
             Some(seen) => clip(seen),
             None if disk.is_leaving && is_empty => {
                 change.state.storage.disks.remove(&(node, id));
@@ -172,9 +174,8 @@ pub(in crate::apply) fn disks_seen(
             (None, Some(_)) => Some(DiskChange::Back),
             (Some(_), Some(_)) | (None, None) => None,
         };
-        is_news |= to.is_some();
-
         if let Some(to) = to {
+            is_news = true;
             change.event(Subject::Node(node), None, EventKind::DiskChanged { disk: name, to });
         }
         change.state.storage.disks.insert((node, id), Disk { seen, faulty_since, ..disk });

@@ -126,9 +126,9 @@ impl State {
     /// The resources that use a host name, each with the path of its route. The path is `None` for a certificate.
     pub fn takers_of<'a>(&'a self, host: &'a str) -> impl Iterator<Item = (Option<&'a str>, &'a Resource)> {
         let least = ResourceKey { kind: Kind::ALL[0], id: ResourceId::from_u128(0) };
-        let all = self.derived.resources.hosts.range((host.to_owned(), None, least)..);
-        let all = all.take_while(move |(of, ..)| of == host);
-        all.filter_map(|(_, path, key)| Some((path.as_deref(), &**self.resources.get(key)?)))
+        let from_host = self.derived.resources.hosts.range((host.to_owned(), None, least)..);
+        let entries = from_host.take_while(move |(name, ..)| name == host);
+        entries.filter_map(|(_, path, key)| Some((path.as_deref(), &**self.resources.get(key)?)))
     }
 
     pub fn certificate_of<'a>(&'a self, host: &'a str) -> Option<(&'a Resource, &'a Certificate)> {
@@ -191,8 +191,10 @@ impl State {
 
     /// The network and the address at which load balancers reach a VM: its first port's, IPv4 if it has one.
     pub fn balanced_address(&self, vm: &Vm) -> Option<(ResourceId, std::net::IpAddr)> {
+        // `false` sorts first, so these keys prefer the port with the VM's own MAC, and an IPv4 address.
         let (_, port) = self.ports_of(vm.id).min_by_key(|(_, port)| port.mac != Some(vm.spec.mac))?;
-        Some((port.network, *port.addresses.iter().min_by_key(|address| address.is_ipv6())?))
+        let address = port.addresses.iter().min_by_key(|address| address.is_ipv6())?;
+        Some((port.network, *address))
     }
 
     /// The port of an instance.

@@ -46,8 +46,10 @@ impl State {
     }
 
     pub(crate) fn is_not_filling(&self, volume: ResourceId) -> Result<(), Rejection> {
-        self.fill_of(volume)
-            .map_or(Ok(()), |fill| Err(message::volume_is_restoring(fill.operation).invalid("volume")))
+        match self.fill_of(volume) {
+            Some(fill) => Err(message::volume_is_restoring(fill.operation).invalid("volume")),
+            None => Ok(()),
+        }
     }
 
     /// Checks that some server can take a replica with this much data. The volume need not exist yet.
@@ -78,7 +80,8 @@ impl State {
                     Some(measured) if own != Some(disk) => measured,
                     Some(_) | None => u64::MAX,
                 };
-                most_free = most_free.max(Some(self.space_for_data(volume, node, disk).min(measured)));
+                let free = self.space_for_data(volume, node, disk).min(measured);
+                most_free = most_free.max(Some(free));
             }
         }
 
@@ -127,7 +130,8 @@ impl State {
                 return None;
             }
             let status = self.storage.volumes.get(&other)?;
-            status.replicas.get(&node.id).filter(|replica| replica.disk == disk).and(status.restored_mib)
+            let replica = status.replicas.get(&node.id)?;
+            if replica.disk == disk { status.restored_mib } else { None }
         });
         size_mib.saturating_sub(others.sum())
     }

@@ -66,9 +66,7 @@ impl State {
         let own = self.residency.projects.get(&project).cloned().unwrap_or_default();
         let own = own.next.as_ref().unwrap_or(&own.rules);
         let is_stricter = |part: &Part| {
-            let mut all =
-                self.residency.projects.get(&part.project).into_iter().flat_map(|project| project.all());
-            all.any(|rules| escaped_clause(part.class, rules, own).is_some())
+            self.all_rules_of(part.project).any(|rules| escaped_clause(part.class, rules, own).is_some())
         };
         self.foreign_parts(source, project).into_iter().find(is_stricter).map(|part| part.project)
     }
@@ -81,9 +79,7 @@ impl State {
         });
         let copied = sources.iter().flat_map(|source| self.foreign_parts(*source, project));
         for part in listed.filter_map(|(_, copy)| self.part_of_listed(copy)).chain(copied) {
-            for rules in
-                self.residency.projects.get(&part.project).into_iter().flat_map(|project| project.all())
-            {
+            for rules in self.all_rules_of(part.project) {
                 if escaped_clause(part.class, rules, &own).is_some() {
                     own.classes.insert(rules.class());
                     own.policy.clauses.retain(|clause| !rules.policy.clauses.contains(clause));
@@ -93,6 +89,11 @@ impl State {
         }
 
         own
+    }
+
+    /// A project's data rules: those in force, and those that are about to take effect.
+    fn all_rules_of(&self, project: ProjectId) -> impl Iterator<Item = &DataRules> {
+        self.residency.projects.get(&project).into_iter().flat_map(|residency| residency.all())
     }
 
     fn part_of_listed(&self, copy: &OutsideCopy) -> Option<Part> {
@@ -209,19 +210,19 @@ impl State {
             objects.extend(self.resources.keys().copied().map(Subject::Resource));
         }
 
-        let mut found = BTreeSet::new();
+        let mut foreign_uses = BTreeSet::new();
         for object in objects {
             for (source, usage) in self.sources_of(object) {
                 if let Some(owner) = self.project_of(source)
                     && let Some(holder) = self.project_of(object)
                     && owner != holder
                 {
-                    found.insert((source, holder, usage));
+                    foreign_uses.insert((source, holder, usage));
                 }
             }
         }
 
-        for (source, holder, usage) in found {
+        for (source, holder, usage) in foreign_uses {
             self.list_in_project(source, holder, usage);
         }
     }

@@ -109,7 +109,10 @@ impl State {
 
     /// The best destination: one with a replica of the VM's disk, then the one with the most free memory.
     pub fn migration_target(&self, vm: &Vm) -> Result<NodeId, String> {
-        self.why_not_live(vm).map_or(Ok(()), Err)?;
+        if let Some(why) = self.why_not_live(vm) {
+            return Err(why.into());
+        }
+
         let root = self.root_of(vm.id).and_then(|root| self.storage.volumes.get(&root));
         let rank = |node: &&Node| {
             let Resources { memory_mib, .. } = self.free(node);
@@ -118,13 +121,18 @@ impl State {
 
         let others = || self.nodes.values().filter(|node| vm.node() != Some(node.id));
         let best = others().filter(|node| self.migration_obstacle(vm, node).is_none()).max_by_key(rank);
-        best.map(|node| node.id).ok_or_else(|| {
-            let lack = |node: &Node| {
-                Some(texts::node_with_obstacle(&node.profile.name, &self.migration_obstacle(vm, node)?))
-            };
-            let lacks: Vec<Text> = others().filter_map(lack).take(NODES_NAMED_MAX).collect();
-            if lacks.is_empty() { texts::there_no_other_node().into() } else { Text::clauses(&lacks).into() }
-        })
+        if let Some(node) = best {
+            return Ok(node.id);
+        }
+
+        let describe = |node: &Node| {
+            Some(texts::node_with_obstacle(&node.profile.name, &self.migration_obstacle(vm, node)?))
+        };
+        let obstacles: Vec<Text> = others().filter_map(describe).take(NODES_NAMED_MAX).collect();
+        if obstacles.is_empty() {
+            return Err(texts::there_no_other_node().into());
+        }
+        Err(Text::clauses(&obstacles).into())
     }
 
     /// Number of recent failed attempts to migrate the VM from its current placement.

@@ -5,6 +5,8 @@
 //! - A copy is listed until its erasure is confirmed. Only when the register is full, the oldest exports are forgotten.
 //! - A number is never used twice.
 
+use std::collections::BTreeSet;
+
 use scp_model::{
     Country, Kind, Level, Name, NodeId, ProjectId, ResourceId, Subject, Timestamp, Unit,
     backup::schedule::BackupSchedule,
@@ -48,7 +50,8 @@ impl State {
 
         // Once the original is deleted, a copy in another project follows the class of the owner's project.
         let fallback = matches!(copy.place, CopyPlace::Project { .. }).then(|| rules.class());
-        copy.class.max(parts.first().map(|own| own.class.unwrap_or(rules.class())).or(fallback))
+        let of_original = parts.first().map(|own| own.class.unwrap_or(rules.class()));
+        copy.class.max(of_original.or(fallback))
     }
 
     /// The current data class of an outside copy.
@@ -81,9 +84,9 @@ impl State {
     /// Describes the copies in other cities and projects that would violate the data rules if `project` had `rules`.
     pub fn transfers_broken_by(&self, project: ProjectId, rules: &DataRules) -> Vec<String> {
         let transfers = self.outside_copies().filter(|(_, copy)| {
-            matches!(copy.place, CopyPlace::City { .. } | CopyPlace::Vault { .. })
-                && copy.project.as_ref().is_some_and(|(id, _)| *id == project)
-                || matches!(copy.place, CopyPlace::Project { .. })
+            let is_in_other_city = matches!(copy.place, CopyPlace::City { .. } | CopyPlace::Vault { .. });
+            let is_own = copy.project.as_ref().is_some_and(|(id, _)| *id == project);
+            (is_in_other_city && is_own) || matches!(copy.place, CopyPlace::Project { .. })
         });
 
         let broken = transfers.filter_map(|(number, copy)| {
@@ -212,13 +215,7 @@ impl State {
                 // A head stores no data.
                 Holding::Unit(Unit::Head(_)) => {}
                 Holding::VolumeBackup(volume) => {
-                    let schedules = self.resources_of(Kind::BackupSchedule);
-                    let schedules =
-                        schedules.filter_map(|schedule| self.spec_of::<BackupSchedule>(schedule.id));
-                    let folders = schedules
-                        .filter(|schedule| schedule.volumes.contains_key(&volume))
-                        .map(|schedule| schedule.folder.clone());
-                    for path in folders.collect::<std::collections::BTreeSet<_>>() {
+                    for path in self.backup_folders_of(volume) {
                         self.leave_behind(node, holding, |name| CopyPlace::Folder { node, name, path });
                     }
                 }
@@ -227,6 +224,16 @@ impl State {
                 }
             }
         }
+    }
+
+    /// The folders of the schedules that have saved a volume.
+    fn backup_folders_of(&self, volume: ResourceId) -> BTreeSet<String> {
+        let resources = self.resources_of(Kind::BackupSchedule);
+        let schedules = resources.filter_map(|resource| self.spec_of::<BackupSchedule>(resource.id));
+        schedules
+            .filter(|schedule| schedule.volumes.contains_key(&volume))
+            .map(|schedule| schedule.folder.clone())
+            .collect()
     }
 
     /// Ends the outside copies that a holding had left on a node, because the node has that holding again.
@@ -278,10 +285,10 @@ impl State {
     /// Records that a server was moved to another country, with its files.
     pub(crate) fn relocate_outside(&mut self, node: NodeId) {
         let country = self.nodes.get(&node).map(|known| known.profile.country);
-        let there = self
+        let on_node = self
             .outside_copies()
             .filter(|(_, copy)| matches!(copy.place, CopyPlace::Server { node: at, .. } if at == node));
-        for (number, copy) in there.map(|(number, copy)| (number, copy.clone())).collect::<Vec<_>>() {
+        for (number, copy) in on_node.map(|(number, copy)| (number, copy.clone())).collect::<Vec<_>>() {
             self.end_outside(number, None);
             self.add_outside(OutsideCopy { country, since: self.time, ..copy });
         }

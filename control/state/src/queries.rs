@@ -369,12 +369,11 @@ impl State {
     /// Events from `sequence` on, oldest first.
     pub fn events_from(&self, sequence: u64) -> Result<impl Iterator<Item = &Event>, EventsGap> {
         let oldest = self.next_event - self.events.len() as u64;
-        match usize::try_from(sequence.saturating_sub(oldest)) {
-            // Every watcher calls this on every change, so seek to its position instead of iterating.
-            Ok(skip) if sequence >= oldest => {
-                Ok(self.events.focus().narrow(skip.min(self.events.len())..).into_iter())
-            }
-            _ => Err(EventsGap { oldest }),
-        }
+        let offset = sequence.checked_sub(oldest).and_then(|offset| usize::try_from(offset).ok());
+        let Some(offset) = offset else { return Err(EventsGap { oldest }) };
+
+        // Every watcher calls this on every change, so seek to its position instead of iterating.
+        let start = offset.min(self.events.len());
+        Ok(self.events.focus().narrow(start..).into_iter())
     }
 }

@@ -38,8 +38,9 @@ impl State {
         let is_workload = matches!(subject, Subject::Vm(_))
             || matches!(subject, Subject::Resource(key) if key.kind == Kind::App);
         self.operations.running.values().map(|operation| &**operation).find(|operation| {
-            let holds = operation.work.recreates() && !operation.work.is(OperationKind::BackupProof)
-                || operation.work.is(OperationKind::ProjectImport) && is_workload;
+            let is_restore = operation.work.recreates() && !operation.work.is(OperationKind::BackupProof);
+            let is_import = operation.work.is(OperationKind::ProjectImport);
+            let holds = is_restore || (is_import && is_workload);
             holds && !operation.is_published && operation.created.contains(&subject)
         })
     }
@@ -67,21 +68,20 @@ impl State {
     /// All objects of a project, without its trash and its backup schedules.
     pub fn saved_settings(&self, project: ProjectId) -> SavedSettings {
         let mut objects = Vec::from_iter(self.saved_project(project));
-        for keypair in self.tenancy.keypairs.values().filter(|keypair| keypair.project == project) {
-            objects.extend(self.saved_record(
-                Subject::Keypair(keypair.id),
-                SavedSpec::Keypair(keypair.public_key.to_string()),
-            ));
-        }
 
-        objects
-            .extend(self.vms_of(project).filter(|vm| !vm.is_deleting()).filter_map(|vm| self.saved_vm(vm)));
+        let keypairs = self.tenancy.keypairs.values().filter(|keypair| keypair.project == project);
+        objects.extend(keypairs.filter_map(|keypair| {
+            let spec = SavedSpec::Keypair(keypair.public_key.to_string());
+            self.saved_record(Subject::Keypair(keypair.id), spec)
+        }));
+
+        let vms = self.vms_of(project).filter(|vm| !vm.is_deleting());
+        objects.extend(vms.filter_map(|vm| self.saved_vm(vm)));
 
         let mut archives = Vec::new();
         for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::BackupSchedule) {
-            for record in
-                self.resources_in(project, kind).filter_map(|resource| self.saved_resource(resource))
-            {
+            let resources = self.resources_in(project, kind);
+            for record in resources.filter_map(|resource| self.saved_resource(resource)) {
                 if let SavedSpec::Resource(Spec::App(app)) = &record.spec {
                     archives.extend(record.code.into_iter().chain([app.template.package]));
                 }
@@ -115,22 +115,17 @@ impl State {
         let tenancy = &self.tenancy;
         let project = self.tenancy.projects.get(&id)?;
         let quota_of = |kind: Kind| Some((kind, *tenancy.resource_quotas.get(&(id, kind))?));
+        let residency = self.residency.projects.get(&id);
+        let roles = tenancy.users.values().filter_map(|user| Some((user.id, *user.grants.get(&id)?)));
+
         let saved = SavedProject {
             department: tenancy.departments.get(&project.department)?.name.clone(),
             quota: project.quota,
             resource_quotas: Kind::ALL.into_iter().filter_map(quota_of).collect(),
             egress: project.egress.clone(),
             trash_retention_s: project.trash_retention_s,
-            rules: self
-                .residency
-                .projects
-                .get(&id)
-                .map(|project| project.next.as_ref().unwrap_or(&project.rules).clone()),
-            roles: tenancy
-                .users
-                .values()
-                .filter_map(|user| Some((user.id, *user.grants.get(&id)?)))
-                .collect(),
+            rules: residency.map(|residency| residency.next.as_ref().unwrap_or(&residency.rules).clone()),
+            roles: roles.collect(),
             approvers: tenancy.approvers.get(&Some(id)).cloned(),
         };
 

@@ -47,10 +47,9 @@ impl State {
             return holders.filter(|node| self.nodes.get(node).is_some_and(|node| node.is_up())).collect();
         };
 
-        let status = self.storage.volumes.get(&of);
-        status
-            .and_then(|status| Some(self.snapshot_sources(status, status.snapshot(revert.id)?)))
-            .unwrap_or_default()
+        let Some(status) = self.storage.volumes.get(&of) else { return Vec::new() };
+        let Some(snapshot) = status.snapshot(revert.id) else { return Vec::new() };
+        self.snapshot_sources(status, snapshot)
     }
 
     /// Whether a revert reads this snapshot of a volume.

@@ -51,8 +51,10 @@ impl State {
         let recorded = self.compute.vms.get(&vm).into_iter().flat_map(|vm| &vm.control.disk_slots);
         let mut slots: Vec<_> = recorded.map(|slot| slot.filter(|id| attached.contains(id))).collect();
         for id in attached.into_iter().map(Some) {
+            if slots.contains(&id) {
+                continue;
+            }
             match slots.iter().position(Option::is_none) {
-                _ if slots.contains(&id) => {}
                 Some(free) => slots[free] = id,
                 None => slots.push(id),
             }
@@ -78,10 +80,10 @@ impl State {
     /// A node that still has to remove an old replica of one of the VM's reverted volumes. The volume gets
     /// new replicas only after that.
     pub fn old_copy_on(&self, vm: VmId) -> Option<&Node> {
-        let is_nowhere =
+        let has_no_replicas =
             |id: &ResourceId| self.storage.volumes.get(id).is_some_and(|status| status.replicas.is_empty());
-        let mut begins = self.volumes_of(vm).map(|(volume, _)| volume.id).filter(is_nowhere);
-        begins.find_map(|volume| self.holdout(Unit::Replica(volume)))
+        let mut unplaced = self.volumes_of(vm).map(|(volume, _)| volume.id).filter(has_no_replicas);
+        unplaced.find_map(|volume| self.holdout(Unit::Replica(volume)))
     }
 
     /// Nodes that are up and have every acknowledged write, on a readable disk.
@@ -109,10 +111,13 @@ impl State {
 
     /// Whether losing this node would lose acknowledged writes of the volume.
     pub fn is_only_copy(&self, volume: ResourceId, node: NodeId) -> bool {
-        let status = self.storage.volumes.get(&volume);
-        status.filter(|status| status.contents != Contents::Untouched).is_some_and(|status| {
-            status.in_sync().eq([node]) || status.in_sync().filter(|node| status.is_current(*node)).eq([node])
-        })
+        let Some(status) = self.storage.volumes.get(&volume) else { return false };
+        if status.contents == Contents::Untouched {
+            return false;
+        }
+
+        let current = status.in_sync().filter(|holder| status.is_current(*holder));
+        status.in_sync().eq([node]) || current.eq([node])
     }
 
     /// Why a volume cannot be used although in-sync replicas are on servers that are up; `None` otherwise.

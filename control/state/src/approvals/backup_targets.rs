@@ -34,24 +34,7 @@ impl State {
                 Some((Guarded::Grant, vec![message::reveal_backup_password(name)]))
             }
             TargetChange::Forget { project, objects } => {
-                let saved: Vec<_> =
-                    self.backup_histories(*project).iter().flat_map(|history| history.objects()).collect();
-                let named = objects
-                    .iter()
-                    .filter_map(|subject| saved.iter().find(|object| object.subject == *subject));
-                let messages = named.map(|object| {
-                    message::forget_backups(object.kind.word(), &object.name, object.subject.id(), name)
-                });
-
-                let project = Some(*project).filter(|project| {
-                    self.tenancy.projects.contains_key(project) || self.is_only_in_backups(*project)
-                });
-                return Vec::from_iter(self.coded_need(
-                    project,
-                    Guarded::DeleteBackups,
-                    Subject::City,
-                    messages.collect(),
-                ));
+                return self.forget_need(name, *project, objects).into_iter().collect();
             }
             TargetChange::Run
             | TargetChange::Undelete
@@ -62,6 +45,25 @@ impl State {
         let Some((action, messages)) = guarded else { return Vec::new() };
         let rules = self.tenancy.approvers.keys();
         rules.filter_map(|rule| self.coded_need(*rule, action, Subject::City, messages.clone())).collect()
+    }
+
+    /// The approval for deleting the backups of these objects. Unlike other changes, it concerns only one project.
+    fn forget_need(&self, target: &Name, project: ProjectId, objects: &[Subject]) -> Option<ApprovalNeed> {
+        let saved: Vec<_> =
+            self.backup_histories(project).iter().flat_map(|history| history.objects()).collect();
+        let named =
+            objects.iter().filter_map(|subject| saved.iter().find(|object| object.subject == *subject));
+        let messages = named.map(|object| {
+            message::forget_backups(object.kind.word(), &object.name, object.subject.id(), target)
+        });
+
+        let is_known = self.tenancy.projects.contains_key(&project) || self.is_only_in_backups(project);
+        self.coded_need(
+            is_known.then_some(project),
+            Guarded::DeleteBackups,
+            Subject::City,
+            messages.collect(),
+        )
     }
 
     /// Describes a target change that sends data to a new place or weakens protection. The description
@@ -94,7 +96,9 @@ impl State {
             after.retention,
         )];
 
-        messages.extend(after.country.map(message::declare_target_country));
+        if let Some(country) = after.country {
+            messages.push(message::declare_target_country(country));
+        }
         if after.is_paused {
             messages.push(message::stop_backups(name));
         }

@@ -26,28 +26,23 @@ fn retained<'a>(
     settings: &TargetSettings,
     now: Timestamp,
 ) -> Vec<&'a CatalogEntry> {
-    let mut chains = BTreeSet::new();
+    let mut seen_chains = BTreeSet::new();
     let mut own = Vec::new();
-    for entry in history.entries(item).iter().rev().copied().filter(|entry| entry.backup.item.subject == item)
-    {
-        if entry
-            .backup
-            .chain
-            .as_ref()
-            .is_none_or(|chain| chains.insert((entry.backup.city, chain.started_at, chain.from)))
-        {
+    let newest_first = history.entries(item).iter().rev().copied();
+    for entry in newest_first.filter(|entry| entry.backup.item.subject == item) {
+        let is_newest_of_chain = match &entry.backup.chain {
+            Some(chain) => seen_chains.insert((entry.backup.city, chain.started_at, chain.from)),
+            None => true,
+        };
+        if is_newest_of_chain {
             own.push(entry);
         }
     }
     own.reverse();
 
     let ranges: Vec<_> = own.iter().map(|entry| (entry.backup.earliest(), entry.backup.at)).collect();
-    settings
-        .retention
-        .retained(&ranges, settings.every_ms(), now)
-        .into_iter()
-        .map(|index| own[index])
-        .collect()
+    let indices = settings.retention.retained(&ranges, settings.every_ms(), now);
+    indices.into_iter().map(|index| own[index]).collect()
 }
 
 /// The broken snapshots that are now given up. They are kept for a while first, so that an administrator can
@@ -108,9 +103,8 @@ impl State {
 
         // Keep what the retained backups and the last backup of each object need for a restore.
         let mut kept: Vec<&CatalogEntry> = Vec::new();
-        for subject in
-            history.objects().into_iter().map(|object| object.subject).filter(|subject| !has_ended(*subject))
-        {
+        let subjects = history.objects().into_iter().map(|object| object.subject);
+        for subject in subjects.filter(|subject| !has_ended(*subject)) {
             let mut own = retained(&history, subject, settings, now);
             let last = history.entries(subject).last().copied();
 
@@ -133,12 +127,12 @@ impl State {
         // Keep the last backup that has each image.
         let with_images = history.intact(key.owner());
         for image in self.images_to_back_up(key.project) {
-            kept.extend(
-                with_images
-                    .iter()
-                    .copied()
-                    .rfind(|entry| entry.backup.images.contains(&image.content.digest)),
-            );
+            let digest = &image.content.digest;
+            if let Some(last) =
+                with_images.iter().copied().rfind(|entry| entry.backup.images.contains(digest))
+            {
+                kept.push(last);
+            }
         }
 
         let kept: BTreeSet<Digest> = kept.into_iter().map(|entry| entry.snapshot).collect();

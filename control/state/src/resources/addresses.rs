@@ -53,7 +53,12 @@ pub(super) fn address_in(
     let none = BTreeSet::new();
     let mut attempts = family.iter().map(|subnet| next_address(state, subnet, &none));
     let first = attempts.next().expect("a family has a subnet");
-    first.or_else(|full| attempts.find(Result::is_ok).unwrap_or(Err(full)))
+    if first.is_ok() {
+        return first;
+    }
+
+    // If all subnets are full, report the first one.
+    attempts.find(Result::is_ok).unwrap_or(first)
 }
 
 /// One address of each family that the network has.
@@ -71,38 +76,49 @@ pub(super) fn of_port(
     asked: &Port,
     own: &BTreeSet<IpAddr>,
 ) -> Result<BTreeSet<IpAddr>, Rejection> {
-    let all: Vec<&Subnet> = subnets(state, asked.network).collect();
-    if let Some(stray) = asked.addresses.iter().find(|at| subnet_with(&all, **at).is_none()) {
+    let network_subnets: Vec<&Subnet> = subnets(state, asked.network).collect();
+    if let Some(stray) = asked.addresses.iter().find(|at| subnet_with(&network_subnets, **at).is_none()) {
         return Err(invalid("addresses", texts::in_no_subnet_network(&stray)));
     }
     if asked.options.has_exact_addresses {
-        return exact(state, asked, own, &all);
+        return exact_addresses(state, asked, own, &network_subnets);
     }
 
-    let of_family = |family: &Vec<&Subnet>| {
-        let within = |at: &IpAddr| Some((*at, subnet_with(family, *at)?));
-        let mut wanted = asked.addresses.iter().filter_map(within);
-        match (wanted.next(), wanted.next(), own.iter().find_map(within)) {
-            (Some(_), Some((second, subnet)), _) => {
-                Err(invalid("addresses", format!("{second} is the second one of {}", subnet.range)))
-            }
-            (Some((wanted, _)), None, _) if own.contains(&wanted) => Ok(wanted),
-            (Some((wanted, subnet)), None, _) => is_free(state, subnet, wanted).map(|()| wanted),
-            (None, _, Some((own, _))) => Ok(own),
-            (None, _, None) => address_in(state, family, &BTreeSet::new()),
-        }
+    families(state, asked.network).iter().map(|family| port_address_in(state, family, asked, own)).collect()
+}
+
+/// A port's one address of a family: the requested one, or else its current one, or else a free one.
+fn port_address_in(
+    state: &State,
+    family: &[&Subnet],
+    asked: &Port,
+    own: &BTreeSet<IpAddr>,
+) -> Result<IpAddr, Rejection> {
+    let with_subnet = |at: &IpAddr| Some((*at, subnet_with(family, *at)?));
+    let mut requested = asked.addresses.iter().filter_map(with_subnet);
+    let Some((wanted, subnet)) = requested.next() else {
+        return match own.iter().find_map(with_subnet) {
+            Some((current, _)) => Ok(current),
+            None => address_in(state, family, &BTreeSet::new()),
+        };
     };
 
-    families(state, asked.network).iter().map(of_family).collect()
+    if let Some((second, subnet)) = requested.next() {
+        return Err(invalid("addresses", format!("{second} is the second one of {}", subnet.range)));
+    }
+    if !own.contains(&wanted) {
+        is_free(state, subnet, wanted)?;
+    }
+    Ok(wanted)
 }
 
 /// The addresses of a port with `has_exact_addresses`: those in its spec, plus one from each subnet in
 /// `allocate_from`. An address that the port already has in that subnet is preferred to a free one.
-fn exact(
+fn exact_addresses(
     state: &State,
     asked: &Port,
     own: &BTreeSet<IpAddr>,
-    all: &[&Subnet],
+    network_subnets: &[&Subnet],
 ) -> Result<BTreeSet<IpAddr>, Rejection> {
     if asked.addresses.len() + asked.options.allocate_from.len() > ADDRESSES_MAX {
         let what = "addresses of one port".into();
@@ -110,7 +126,7 @@ fn exact(
     }
 
     for new in asked.addresses.difference(own) {
-        if let Some(subnet) = subnet_with(all, *new) {
+        if let Some(subnet) = subnet_with(network_subnets, *new) {
             is_free(state, subnet, *new)?;
         }
     }

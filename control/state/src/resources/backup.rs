@@ -5,7 +5,6 @@ use scp_model::{
     backup::schedule::{BackupSchedule, KEEP_MAX},
     compliance::holding::Holding,
     control_character,
-    encryption::keys::Wrapped,
     resource::Resource,
     texts,
     volume::Volume,
@@ -44,8 +43,11 @@ pub(super) fn schedule(
     }
 
     let was_wrapped = before.is_some_and(|before| before.wrapped_key.is_some());
-    let fits = |wrapped: &Wrapped| asked.key.is_empty() && wrapped.0.len() <= 2 * MESSAGE_BYTES_MAX;
-    if !asked.wrapped_key.as_ref().map_or(!was_wrapped, fits) {
+    let is_key_valid = match &asked.wrapped_key {
+        Some(wrapped) => asked.key.is_empty() && wrapped.0.len() <= 2 * MESSAGE_BYTES_MAX,
+        None => !was_wrapped,
+    };
+    if !is_key_valid {
         return Err(invalid("key", "is either wrapped or not, and a wrapped one stays so"));
     }
 
@@ -69,8 +71,11 @@ pub(super) fn schedule(
             is_in_project(state, draft, *volume)?;
         }
 
-        let last = known.last.filter(|last| old.and_then(|old| old.last) != Some(*last));
-        last.into_iter().try_for_each(|last| may_be_on(state, *volume, last.node))?;
+        if let Some(last) = known.last
+            && old.and_then(|old| old.last) != Some(last)
+        {
+            may_be_on(state, *volume, last.node)?;
+        }
     }
 
     Ok(asked)
@@ -78,8 +83,8 @@ pub(super) fn schedule(
 
 fn is_in_project(state: &State, draft: &Draft<'_>, id: ResourceId) -> Result<(), Rejection> {
     let key = ResourceKey { kind: Kind::Volume, id };
-    let found = state.resources.get(&key).filter(|resource| resource.project == draft.project);
-    found.map(drop).ok_or(Rejection::NotFound { subject: Subject::Resource(key) })
+    let is_own = state.resources.get(&key).is_some_and(|resource| resource.project == draft.project);
+    if is_own { Ok(()) } else { Err(Rejection::NotFound { subject: Subject::Resource(key) }) }
 }
 
 fn may_be_on(state: &State, volume: ResourceId, node: NodeId) -> Result<(), Rejection> {

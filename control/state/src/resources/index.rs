@@ -75,16 +75,9 @@ impl ResourceIndex {
             }
             return Ok(());
         }
+
         if let Some(project) = resource.project {
-            *self.counts.entry((project, key.kind)).or_default() += 1;
-            if let members @ 1.. = members_of(&resource.spec) {
-                *self.members.entry(project).or_default() += members;
-            }
-            let takes = takes_of(&resource.spec);
-            if takes != Resources::default() {
-                let sum = self.takes.entry(project).or_default();
-                *sum = sum.plus(takes);
-            }
+            self.add_usage(project, resource);
         }
         self.users.extend(resource.spec.uses().into_iter().map(|used| (used, key)));
         if let Some(vm) = resource.made_for {
@@ -99,50 +92,92 @@ impl ResourceIndex {
         }
     }
 
+    /// Counts a resource towards its project's totals.
+    fn add_usage(&mut self, project: ProjectId, resource: &Resource) {
+        *self.counts.entry((project, resource.key().kind)).or_default() += 1;
+
+        let members = members_of(&resource.spec);
+        if members > 0 {
+            *self.members.entry(project).or_default() += members;
+        }
+
+        let takes = takes_of(&resource.spec);
+        if takes != Resources::default() {
+            let sum = self.takes.entry(project).or_default();
+            *sum = sum.plus(takes);
+        }
+    }
+
+    /// Subtracts a resource from its project's totals, and removes the totals that reach zero.
+    fn remove_usage(&mut self, project: ProjectId, resource: &Resource) {
+        let counter = (project, resource.key().kind);
+        let count = self.counts.get_mut(&counter).expect("what there is was counted");
+        *count -= 1;
+        if *count == 0 {
+            self.counts.remove(&counter);
+        }
+
+        if let Some(members) = self.members.get_mut(&project) {
+            *members -= members_of(&resource.spec);
+            if *members == 0 {
+                self.members.remove(&project);
+            }
+        }
+
+        if let Some(sum) = self.takes.get_mut(&project) {
+            *sum = sum.minus(takes_of(&resource.spec));
+            if *sum == Resources::default() {
+                self.takes.remove(&project);
+            }
+        }
+    }
+
     /// Indexes a resource's numbers, addresses and names. Returns whether all were free.
     fn claim_unique_values(&mut self, resource: &Resource) -> bool {
         let key = resource.key();
         match &resource.spec {
-            Spec::Network(network) => is_new(&mut self.numbers, network.number, key),
-            Spec::Router(router) => is_new(&mut self.numbers, router.number, key),
+            Spec::Network(network) => claim(&mut self.numbers, network.number, key),
+            Spec::Router(router) => claim(&mut self.numbers, router.number, key),
             Spec::Subnet(subnet) => {
-                is_new(&mut self.addresses, subnet.gateway.map(|at| (subnet.network, at)), key)
+                claim(&mut self.addresses, subnet.gateway.map(|at| (subnet.network, at)), key)
             }
             Spec::Port(port) => {
                 let mut given = port.addresses.iter().map(|at| (port.network, *at));
-                let addresses = given.all(|at| is_new(&mut self.addresses, Some(at), key));
+                let addresses = given.all(|at| claim(&mut self.addresses, Some(at), key));
                 if let Some(vm) = port.vm {
                     self.ports_of.insert((vm, key.id));
                 }
-                addresses && is_new(&mut self.macs, port.mac.map(|mac| (port.network, mac)), key.id)
+                addresses && claim(&mut self.macs, port.mac.map(|mac| (port.network, mac)), key.id)
             }
             Spec::FloatingIp(floating) => {
                 let at = floating.address.map(|at| (floating.external, at));
                 self.forwarded_by.extend(floating.forwards.iter().map(|forward| (forward.port, key.id)));
-                is_new(&mut self.floating, at, key.id) && is_new(&mut self.floating_of, floating.port, key.id)
+                claim(&mut self.floating, at, key.id) && claim(&mut self.floating_of, floating.port, key.id)
             }
             Spec::Database(database) => {
                 let mut given = database.addresses.iter().zip(database.network.iter().cycle());
                 let inside =
-                    given.all(|(at, network)| is_new(&mut self.addresses, Some((*network, *at)), key));
-                inside && is_new(&mut self.floating, outside(database), key.id)
+                    given.all(|(at, network)| claim(&mut self.addresses, Some((*network, *at)), key));
+                inside && claim(&mut self.floating, outside(database), key.id)
             }
             Spec::Volume(volume) => {
-                self.volumes_of.extend(volume.vm.map(|vm| (vm, !volume.is_root, key.id)));
-                is_new(&mut self.addresses, share_address(volume), key)
+                if let Some(vm) = volume.vm {
+                    self.volumes_of.insert((vm, !volume.is_root, key.id));
+                }
+                claim(&mut self.addresses, share_address(volume), key)
             }
             Spec::LoadBalancer(balancer)
                 if balancer.private_address().is_some() && balancer.vip_port().is_none() =>
             {
                 let at = balancer.private_address().map(|(network, at)| (network, at.into()));
-                is_new(&mut self.addresses, at, key)
+                claim(&mut self.addresses, at, key)
             }
             Spec::IscsiExport(export) => {
-                is_new(&mut self.addresses, export.inner(), key)
-                    && is_new(&mut self.floating, export.portal(), key.id)
+                claim(&mut self.addresses, export.inner(), key)
+                    && claim(&mut self.floating, export.portal(), key.id)
             }
-            Spec::AppSettings(settings) => is_new(&mut self.floating, settings.address, key.id),
-            spec => is_new(&mut self.subdomains, spec.site().and_then(|site| site.subdomain.clone()), key),
+            Spec::AppSettings(settings) => claim(&mut self.floating, settings.address, key.id),
+            spec => claim(&mut self.subdomains, spec.site().and_then(|site| site.subdomain.clone()), key),
         }
     }
 
@@ -164,24 +199,7 @@ impl ResourceIndex {
         }
 
         if let Some(project) = resource.project {
-            let of = (project, key.kind);
-            let count = self.counts.get_mut(&of).expect("what there is was counted");
-            *count -= 1;
-            if *count == 0 {
-                self.counts.remove(&of);
-            }
-
-            match self.members.get(&project).map_or(0, |all| all - members_of(&resource.spec)) {
-                0 => self.members.remove(&project),
-                rest => self.members.insert(project, rest),
-            };
-
-            if let Some(sum) = self.takes.get_mut(&project) {
-                *sum = sum.minus(takes_of(&resource.spec));
-                if *sum == Resources::default() {
-                    self.takes.remove(&project);
-                }
-            }
+            self.remove_usage(project, resource);
         }
 
         for used in resource.spec.uses() {
@@ -301,6 +319,7 @@ fn forget<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, keys: impl IntoItera
     }
 }
 
-fn is_new<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, key: Option<K>, value: V) -> bool {
+/// Inserts the key, if there is one. Returns false if it was already taken.
+fn claim<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, key: Option<K>, value: V) -> bool {
     key.is_none_or(|key| map.insert(key, value).is_none())
 }

@@ -32,7 +32,7 @@ pub(crate) use volume::{is_idle, is_stopped};
 
 pub(crate) use self::{external::external_with_room, port::PORTS_OF_VM_MAX};
 
-use std::{collections::BTreeSet, ops::Bound, str::FromStr, sync::Arc};
+use std::{collections::BTreeSet, ops::Bound, str::FromStr};
 
 use scp_model::{
     Kind, Name, ProjectId, Rejection, ResourceId, ResourceKey, Resources, Subject, VmId,
@@ -65,8 +65,10 @@ pub(crate) fn complete(state: &State, draft: &Draft<'_>, spec: Spec) -> Result<S
     for used in spec.uses() {
         let known = state.resources.get(&used);
         let is_usable =
-            |resource: &&Arc<Resource>| resource.project.is_none() || resource.project == draft.project;
-        known.filter(is_usable).ok_or(Rejection::NotFound { subject: Subject::Resource(used) })?;
+            known.is_some_and(|resource| resource.project.is_none() || resource.project == draft.project);
+        if !is_usable {
+            return Err(Rejection::NotFound { subject: Subject::Resource(used) });
+        }
     }
 
     bridged::check_user(state, &spec)?;
@@ -142,15 +144,14 @@ pub fn quota_suffices(state: &State, project: Option<ProjectId>, asked: Resource
         (QuotaResource::DiskMib, limit.disk_mib, used.disk_mib, asked.disk_mib),
     ];
 
-    // Ignore resources that do not grow: their quota may be below the current usage.
-    let mut over =
-        rows.into_iter().filter(|(_, limit, used, asked)| *asked > 0 && used.saturating_add(*asked) > *limit);
-    match over.next() {
-        Some((resource, limit, used, asked)) => {
-            Err(Rejection::QuotaExceeded { resource, limit, used, asked })
+    for (resource, limit, used, asked) in rows {
+        // Ignore resources that do not grow: their quota may be below the current usage.
+        if asked > 0 && used.saturating_add(asked) > limit {
+            return Err(Rejection::QuotaExceeded { resource, limit, used, asked });
         }
-        None => Ok(()),
     }
+
+    Ok(())
 }
 
 fn invalid(field: &str, why: impl Into<String>) -> Rejection {

@@ -35,13 +35,22 @@ impl Effect for CreateResource {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let kind = self.spec.kind();
         let key = ResourceKey { kind, id: self.id };
-        if let Some(there) = change.state.resources.get(&key).filter(|resource| !resource.is_trashed()) {
-            let draft =
-                Draft { id: self.id, name: &there.name, project: there.project, before: Some(&there.spec) };
-            let asked = resources::complete(change.state, &draft, self.spec.clone());
-            let same =
-                there.name == self.name && there.project == self.project && asked.as_ref() == Ok(&there.spec);
-            return if same { Ok(()) } else { Err(Rejection::IdTaken { subject: Subject::Resource(key) }) };
+        if let Some(existing) = change.state.resources.get(&key).filter(|resource| !resource.is_trashed()) {
+            let draft = Draft {
+                id: self.id,
+                name: &existing.name,
+                project: existing.project,
+                before: Some(&existing.spec),
+            };
+            let requested = resources::complete(change.state, &draft, self.spec.clone());
+            let is_retry = existing.name == self.name
+                && existing.project == self.project
+                && requested.as_ref() == Ok(&existing.spec);
+            return if is_retry {
+                Ok(())
+            } else {
+                Err(Rejection::IdTaken { subject: Subject::Resource(key) })
+            };
         }
 
         // Refuse a root volume, because it would change how its VM counts against the quota.
@@ -71,16 +80,19 @@ impl Effect for ChangeResource {
             )));
         }
 
-        let [from, to] = [&before.spec, &self.spec].map(|spec| device_of(spec).map(|device| device.vm));
+        let old_vm = device_of(&before.spec).map(|device| device.vm);
+        let new_vm = device_of(&self.spec).map(|device| device.vm);
         let volumes = Volume::of(&self.spec).zip(Volume::of(&before.spec));
-        if from != to || volumes.is_some_and(|(volume, before)| volume.is_reverted_from(before)) {
-            from.into_iter().chain(to).try_for_each(|vm| change.state.is_unlocked(vm))?;
+        if old_vm != new_vm || volumes.is_some_and(|(volume, before)| volume.is_reverted_from(before)) {
+            for vm in old_vm.into_iter().chain(new_vm) {
+                change.state.is_unlocked(vm)?;
+            }
         }
 
         // Refuse to detach a volume from a paused guest, which can neither flush its cache nor release the disk.
-        if from != to
+        if old_vm != new_vm
             && volumes.is_some()
-            && let Some(vm) = from
+            && let Some(vm) = old_vm
         {
             change.state.is_not_paused(vm)?;
         }
@@ -208,10 +220,12 @@ impl Change<'_> {
             let owner = if project.is_none() { "a project" } else { "the city" };
             return Err(invalid("project", format!("{} belongs to {owner}", kind.word())));
         }
+
         let subject = Subject::Resource(ResourceKey { kind, id });
         if self.state.is_trashed(subject) {
             return Err(Rejection::IdTaken { subject });
         }
+
         self.state.may_add(kind, project, &name)?;
         if self.state.level >= scp_model::Level::FIFTH
             && kind.has_trash()
@@ -236,6 +250,7 @@ impl Change<'_> {
             trashed: None,
             last_app,
         };
+
         let key = resource.key();
         self.state
             .derived
@@ -244,6 +259,7 @@ impl Change<'_> {
         self.state.derived.resources.add(&resource).expect("what a new resource is given was free");
         self.state.resources.insert(key, Arc::new(resource));
         self.event(Subject::Resource(key), project, EventKind::ResourceCreated { name });
+
         match kind {
             Kind::Volume => self.begin_volume(id),
             Kind::Database => self.begin_database(id),
@@ -262,17 +278,20 @@ impl Change<'_> {
     /// Replaces the resource's spec with one that has already been checked.
     pub(super) fn respec(&mut self, key: ResourceKey, spec: Spec) {
         self.state.record_last_app(key);
-        let before = self.state.resources.get(&key).and_then(|before| Volume::of(&before.spec)).copied();
-        let has_dependent_image = before.is_some() && self.state.dependent_image(key.id).is_some();
+        let old_volume =
+            self.state.resources.get(&key).and_then(|resource| Volume::of(&resource.spec)).copied();
+        let has_dependent_image = old_volume.is_some() && self.state.dependent_image(key.id).is_some();
         let class = if has_dependent_image { self.state.class_of_copy(key.id) } else { None };
 
         if let Some(volume) = Volume::of(&spec)
-            && let Some(before) = before
+            && let Some(old_volume) = old_volume
         {
-            if volume.is_reverted_from(&before) {
+            if volume.is_reverted_from(&old_volume) {
                 self.start_from(key.id, volume.image);
             }
-            before.vm.into_iter().chain(volume.vm).for_each(|vm| self.record_disk_slots(vm));
+            for vm in old_volume.vm.into_iter().chain(volume.vm) {
+                self.record_disk_slots(vm);
+            }
         }
 
         let resource = self.state.resources.get_mut(&key).expect("a resource that changes is known");
@@ -296,8 +315,8 @@ impl Change<'_> {
             Spec::Volume(volume) => {
                 // Do not let a new image lower the volume's data class, because its snapshots still contain
                 // the former image's data.
-                if let Some(class) =
-                    class.filter(|class| self.state.class_of_copy(key.id).is_some_and(|now| now < *class))
+                if let Some(class) = class
+                    && self.state.class_of_copy(key.id).is_some_and(|now| now < class)
                 {
                     self.state.residency.data_classes.insert(Subject::Resource(key), class);
                 }
@@ -354,19 +373,21 @@ impl Change<'_> {
             return;
         }
 
-        let port =
-            before.filter(|device| device.size_mib == 0 && self.state.level >= scp_model::Level::THIRD);
-        if let Some(vm) = port.and_then(|port| self.state.compute.vms.get_mut(&port.vm)) {
+        if let Some(device) = before
+            && device.is_port()
+            && self.state.level >= scp_model::Level::THIRD
+            && let Some(vm) = self.state.compute.vms.get_mut(&device.vm)
+        {
             vm.control.has_lost_port = true;
         }
 
         let vms: BTreeSet<VmId> = before.into_iter().chain(now).map(|device| device.vm).collect();
-        for vm in vms {
-            let vm = self.state.compute.vms.get_mut(&vm).filter(|vm| {
-                let runs = vm.placement.is_some() && vm.spec.power == Power::Running;
-                runs && vm.status.phase != VmPhase::Crashed
-            });
-            vm.into_iter().for_each(|vm| vm.generation += 1);
+        for id in vms {
+            let Some(vm) = self.state.compute.vms.get_mut(&id) else { continue };
+            let should_run = vm.placement.is_some() && vm.spec.power == Power::Running;
+            if should_run && vm.status.phase != VmPhase::Crashed {
+                vm.generation += 1;
+            }
         }
     }
 
@@ -430,6 +451,12 @@ struct Device {
     size_mib: u64,
 }
 
+impl Device {
+    fn is_port(self) -> bool {
+        self.size_mib == 0
+    }
+}
+
 fn device_of(spec: &Spec) -> Option<Device> {
     match spec {
         Spec::Volume(volume) => volume.vm.map(|vm| Device { vm, size_mib: volume.size_mib }),
@@ -441,7 +468,7 @@ fn device_of(spec: &Spec) -> Option<Device> {
 /// Lists what still keeps a project from being deleted. The basic resources that are deleted with the project
 /// are left out.
 pub(super) fn contents(state: &State, project: ProjectId) -> Vec<String> {
-    let left = [
+    let kinds = [
         (Kind::Port, "port"),
         (Kind::FloatingIp, "floating address"),
         (Kind::Volume, "volume"),
@@ -450,12 +477,13 @@ pub(super) fn contents(state: &State, project: ProjectId) -> Vec<String> {
         (Kind::LoadBalancer, "load balancer"),
     ];
 
-    let left = left.map(|(kind, word)| (state.count_of(project, kind), word));
-    let roots =
+    let counts = kinds.map(|(kind, word)| (state.count_of(project, kind), word));
+    let archives =
         state.app_settings().roots.values().filter_map(|root| state.compute.images.get(&root.archive));
-    let roots = (roots.filter(|archive| archive.project == project).count() as u64, "added runtime");
-    left.into_iter()
-        .chain([roots])
+    let runtime_count = archives.filter(|archive| archive.project == project).count() as u64;
+    counts
+        .into_iter()
+        .chain([(runtime_count, "added runtime")])
         .filter(|(count, _)| *count > 0)
         .map(|(count, word)| counted(count, word))
         .collect()

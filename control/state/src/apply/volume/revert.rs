@@ -45,11 +45,8 @@ impl Change<'_> {
             status.snapshot(id).filter(|snapshot| !state.snapshot_sources(status, snapshot).is_empty());
         let id = snapshot.ok_or_else(|| message::snapshot_unreachable(&volume.name).invalid("image"))?.id;
         let is_checked = status.reverting.is_some_and(|revert| revert.is_checked);
-        self.set_revert(
-            volume.id,
-            Some(Revert { id, of: Some(volume.id), group: self.index, is_checked, is_blank: false }),
-            None,
-        );
+        let revert = Revert { id, of: Some(volume.id), group: self.index, is_checked, is_blank: false };
+        self.set_revert(volume.id, Some(revert), None);
 
         Ok(())
     }
@@ -85,8 +82,8 @@ impl Change<'_> {
     /// If `image` is a snapshot, starts copying its data into the volume, because a snapshot has no image
     /// file that new replicas could read from.
     pub(super) fn fill_if_snapshot(&mut self, volume: ResourceId, image: Option<ImageId>) {
-        if let Some(image) =
-            image.filter(|id| self.state.compute.images.get(id).is_some_and(|image| image.is_in_replicas()))
+        if let Some(image) = image
+            && self.state.compute.images.get(&image).is_some_and(|record| record.is_in_replicas())
         {
             self.write_image(volume, image);
         }
@@ -96,6 +93,7 @@ impl Change<'_> {
         let record = self.state.compute.images.get(&image).filter(|image| image.is_in_replicas());
         let id = record.and_then(|image| self.state.snapshot_of(image)).map_or(image, |snapshot| snapshot.id);
         let of = record.and_then(|image| image.source).map(|source| source.volume);
+
         let status = self.revert_status(volume);
         status.restored_mib.get_or_insert(0);
         let is_blank = status.contents == Contents::Untouched;
@@ -127,14 +125,18 @@ impl Change<'_> {
             SnapshotReport::RevertFailed { fault, .. } if revert.is_checked => {
                 self.revert_status(volume).revert_fault = Some(fault)
             }
-            SnapshotReport::RevertFailed { fault, .. } => {
-                for id in self.state.storage.volumes.keys().copied().collect::<Vec<_>>() {
-                    if self.state.revert_of(id).is_some_and(|other| other.group == revert.group) {
-                        self.set_revert(id, None, Some(fault));
-                    }
-                }
-            }
+            SnapshotReport::RevertFailed { fault, .. } => self.cancel_group(revert, fault),
             _ => {}
+        }
+    }
+
+    /// Cancels a failed revert, and all reverts that are linked with it.
+    fn cancel_group(&mut self, failed: Revert, fault: RevertFault) {
+        let volumes: Vec<ResourceId> = self.state.storage.volumes.keys().copied().collect();
+        for volume in volumes {
+            if self.state.revert_of(volume).is_some_and(|revert| revert.group == failed.group) {
+                self.set_revert(volume, None, Some(fault));
+            }
         }
     }
 
@@ -161,9 +163,11 @@ impl Change<'_> {
     /// depend on it.
     pub(super) fn settle_former_image(&mut self, id: ResourceId, volume: &Volume) {
         let status = self.revert_status(id);
-        let Some(image) = status.former_image.take_if(|_| volume.flattening == Flattening::Done) else {
+        if volume.flattening != Flattening::Done {
             return;
-        };
+        }
+        let Some(image) = status.former_image.take() else { return };
+
         let nodes: Vec<NodeId> = status.replicas.keys().copied().collect();
         nodes.into_iter().for_each(|node| derived::stop_using_image(self.state, image, node));
         self.release_image(image);

@@ -38,12 +38,12 @@ impl State {
 
     /// The snapshots that an export's download operation owns, each with its volume.
     pub fn export_snapshots(&self, download: OperationId) -> Vec<(ResourceId, &VolumeSnapshot)> {
-        let all = self
+        let snapshots = self
             .storage
             .volumes
             .iter()
             .flat_map(|(id, status)| status.snapshots.iter().map(move |snapshot| (*id, snapshot)));
-        all.filter(|(_, snapshot)| snapshot.owner == SnapshotOwner::Export(download)).collect()
+        snapshots.filter(|(_, snapshot)| snapshot.owner == SnapshotOwner::Export(download)).collect()
     }
 
     fn snapshot_mut(&mut self, volume: ResourceId, id: ImageId) -> Option<&mut VolumeSnapshot> {
@@ -66,7 +66,8 @@ impl State {
         let snapshot = snapshot.filter(|snapshot| {
             is_own && snapshot.owner == SnapshotOwner::Unclaimed && !snapshot.holders.is_empty()
         });
-        snapshot.ok_or_else(|| message::snapshot_not_taken().stale())?.owner = SnapshotOwner::Image(image);
+        let snapshot = snapshot.ok_or_else(|| message::snapshot_not_taken().stale())?;
+        snapshot.owner = SnapshotOwner::Image(image);
 
         let spec = *self.spec_of::<Volume>(volume).expect("the volume was found above");
         if spec.is_root
@@ -104,32 +105,41 @@ impl State {
     /// The snapshots to remove: those that their images no longer need, and those of older releases and
     /// exports.
     fn surplus_snapshots(&self, snapshots: &[VolumeSnapshot]) -> Vec<ImageId> {
+        let mut surplus = Vec::new();
         let mut releases = 0;
         let mut exports = 0;
-        let is_surplus = |snapshot: &&VolumeSnapshot| match snapshot.owner {
-            SnapshotOwner::Unclaimed => false,
-            SnapshotOwner::Export(download) if !self.operations.running.contains_key(&download) => true,
-            SnapshotOwner::Export(_) => {
-                exports += 1;
-                exports > EXPORT_SNAPSHOTS_MAX
-            }
-            SnapshotOwner::Image(id) => self.compute.images.get(&id).is_none_or(|image| {
-                if image.is_in_replicas() {
-                    image.is_deleted && !self.needs_file(id)
-                } else {
-                    snapshot.is_leaving || image.is_deleted || snapshot.holders.is_empty()
-                }
-            }),
-            SnapshotOwner::Release { app, .. } => {
-                let is_old = releases >= RELEASE_SNAPSHOTS_MAX;
-                releases += usize::from(snapshot.is_taken);
-                // Keep an old snapshot while an operation on the application runs, because that may be a rollback that needs it.
-                let app = Subject::Resource(ResourceKey { kind: Kind::App, id: app });
-                is_old && self.operations.running.values().all(|operation| operation.work.subject() != app)
-            }
-        };
 
-        snapshots.iter().rev().filter(is_surplus).map(|snapshot| snapshot.id).collect()
+        // Start with the newest snapshot, so that the oldest ones exceed the limits.
+        for snapshot in snapshots.iter().rev() {
+            let is_surplus = match snapshot.owner {
+                SnapshotOwner::Unclaimed => false,
+                SnapshotOwner::Export(download) if !self.operations.running.contains_key(&download) => true,
+                SnapshotOwner::Export(_) => {
+                    exports += 1;
+                    exports > EXPORT_SNAPSHOTS_MAX
+                }
+                SnapshotOwner::Image(id) => self.compute.images.get(&id).is_none_or(|image| {
+                    if image.is_in_replicas() {
+                        image.is_deleted && !self.needs_file(id)
+                    } else {
+                        snapshot.is_leaving || image.is_deleted || snapshot.holders.is_empty()
+                    }
+                }),
+                SnapshotOwner::Release { app, .. } => {
+                    let is_old = releases >= RELEASE_SNAPSHOTS_MAX;
+                    releases += usize::from(snapshot.is_taken);
+                    // Keep an old snapshot while an operation on the application runs, because that may be a rollback that needs it.
+                    let app = Subject::Resource(ResourceKey { kind: Kind::App, id: app });
+                    is_old
+                        && self.operations.running.values().all(|operation| operation.work.subject() != app)
+                }
+            };
+            if is_surplus {
+                surplus.push(snapshot.id);
+            }
+        }
+
+        surplus
     }
 }
 
@@ -144,7 +154,10 @@ impl Change<'_> {
         let at = self.now();
         let Some(status) = self.state.storage.volumes.get_mut(&volume) else { return };
         let is_whole = status.fill.is_none() && status.reverting.is_none();
-        match (report, status.snapshots.iter().position(|snapshot| snapshot.id == id)) {
+        let position = status.snapshots.iter().position(|snapshot| snapshot.id == id);
+
+        // The guards ignore a report that is stale or repeated.
+        match (report, position) {
             (&SnapshotReport::Begin(owner), None) if is_whole && status.snapshots.len() < SNAPSHOTS_MAX => {
                 status.snapshots.retain(|snapshot| {
                     snapshot.is_taken || snapshot.owner != owner || owner == SnapshotOwner::Unclaimed
@@ -257,15 +270,11 @@ impl Change<'_> {
     /// Deletes the snapshots of a rebuilt city. No backup has their data.
     pub(in crate::apply) fn lose_snapshots(&mut self) {
         let is_lost = |image: &&Image| image.is_in_replicas() && !image.is_deleted;
-        for id in self.state.compute.images.values().filter(is_lost).map(|image| image.id).collect::<Vec<_>>()
-        {
-            self.state
-                .compute
-                .images
-                .get_mut(&id)
-                .expect("the image was listed above")
-                .settings
-                .is_protected = false;
+        let lost: Vec<ImageId> =
+            self.state.compute.images.values().filter(is_lost).map(|image| image.id).collect();
+        for id in lost {
+            let image = self.state.compute.images.get_mut(&id).expect("the image was listed above");
+            image.settings.is_protected = false;
             RetireImage { id }.apply(self).expect("the image is not protected");
         }
 

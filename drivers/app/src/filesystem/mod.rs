@@ -131,8 +131,13 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
     fs::create_dir(&root_dir)?;
 
     let kept = if order.work != Work::Stage { kept_root::name(order, image.as_ref()) } else { None };
-    let lock = kept.map(|name| kept_root::mount(spec, &name, &code.join("tree"), image.as_ref())).transpose();
-    let lock = lock.context("cannot mount the image's files from the share")?;
+    let lock = match kept {
+        Some(name) => {
+            let mounted = kept_root::mount(spec, &name, &code.join("tree"), image.as_ref());
+            Some(mounted.context("cannot mount the image's files from the share")?)
+        }
+        None => None,
+    };
     if is_image && lock.is_none() {
         overlay(&paths, &code.join("tree"), &root_dir, content.owner(spec.first_id))?;
     } else if let Some(root) = &added_root {
@@ -143,10 +148,8 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
     let stated_user = image.as_ref().and_then(|image| image.user.as_deref()).unwrap_or_default();
     let account =
         if content == Content::OwnedImage { Some(Account::find(&root, stated_user)?) } else { None };
-    let own = Tree::rooted(
-        &root_dir,
-        Some(spec.first_id + account.as_ref().map_or(USER, |account| account.user.uid)),
-    )?;
+    let uid = account.as_ref().map_or(USER, |account| account.user.uid);
+    let own = Tree::rooted(&root_dir, Some(spec.first_id + uid))?;
 
     // An image's root user may change the image's system directories.
     let administrator = account.as_ref().map(|_| spec.first_id);
@@ -212,7 +215,8 @@ fn create_directories(root: &Tree, system: &Tree, administrator: Option<u32>) ->
         if path == "run" && administrator.is_some() {
             continue;
         }
-        fchown(&dir, administrator.or(Some(0)), administrator.or(Some(0)))?;
+        let owner = administrator.unwrap_or(0);
+        fchown(&dir, Some(owner), Some(owner))?;
         dir.set_permissions(fs::Permissions::from_mode(0o1777))?;
     }
 
@@ -250,14 +254,10 @@ pub(crate) fn hosts(spec: &Spec) -> String {
     }
 
     // Add the entries of a Compose file's `extra_hosts`.
-    let extra = spec
-        .order
-        .service
-        .as_ref()
-        .and_then(|service| spec.order.env.get(&format!("{service}/SCP_EXTRA_HOSTS")));
-    for (host, address) in
-        extra.into_iter().flat_map(|hosts| hosts.split_whitespace()).filter_map(|word| word.split_once('='))
-    {
+    let service = spec.order.service.as_ref();
+    let extra = service.and_then(|service| spec.order.env.get(&format!("{service}/SCP_EXTRA_HOSTS")));
+    let entries = extra.into_iter().flat_map(|hosts| hosts.split_whitespace());
+    for (host, address) in entries.filter_map(|entry| entry.split_once('=')) {
         hosts += &format!("{address} {host}\n");
     }
 
@@ -287,7 +287,7 @@ fn write_etc(spec: &Spec, root: &Tree, image: Option<&ImageConfig>) -> io::Resul
         // Write only if the text differs: a persistent root already has these files, and its share may be
         // full.
         let path = format!("etc/{name}");
-        if !root.read(&path).is_ok_and(|found| found == text) {
+        if !root.read(&path).is_ok_and(|current| current == text) {
             root.write(path, text, 0o644)?;
         }
     }
@@ -336,23 +336,22 @@ impl Filesystem {
             return Err(io::Error::other("it is a file; name its directory"));
         }
 
-        let dir = match self.image.is_none() && path.starts_with(relative(CODE_DIR)?) {
-            true => Tree::without_links(&root, Some(spec.owner()))?.force_dir(&path)?,
-            false => self.own.make_dirs(&path)?,
+        let is_in_package = self.image.is_none() && path.starts_with(relative(CODE_DIR)?);
+        let dir = if is_in_package {
+            Tree::without_links(&root, Some(spec.owner()))?.force_dir(&path)?
+        } else {
+            self.own.make_dirs(&path)?
         };
 
         let real = fs::read_link(through(&dir))?;
         let real = real.strip_prefix(fs::canonicalize(root)?).map_err(io::Error::other)?;
         let bound = self.binds.iter().map(|bind| bind.to.trim_start_matches('/'));
-        match bound
-            .chain(RESERVED)
-            .find(|reserved| real.starts_with(reserved) || Path::new(reserved).starts_with(real))
-        {
-            Some(reserved) => {
-                Err(io::Error::other(format!("the platform provides /{reserved}; choose another path")))
-            }
-            None => Ok(real.to_owned()),
+        let overlaps = |reserved: &&str| real.starts_with(reserved) || Path::new(reserved).starts_with(real);
+        if let Some(reserved) = bound.chain(RESERVED).find(overlaps) {
+            return Err(io::Error::other(format!("the platform provides /{reserved}; choose another path")));
         }
+
+        Ok(real.to_owned())
     }
 
     fn make_writable(&self, spec: &Spec, path: &str) -> io::Result<()> {
@@ -405,6 +404,7 @@ impl Filesystem {
             jobs.push((job, seed));
         }
 
+        // Mount a parent directory before its children, which it would otherwise hide.
         jobs.sort_by(|a, b| a.0.path.cmp(&b.0.path));
         let mut mounted = Vec::new();
         for (job, _seed) in jobs {

@@ -69,7 +69,9 @@ impl Instances {
         let recipe = root.recipe().ok_or_else(|| io::Error::other(format!("{root} has no recipe")))?;
         let (mut options, forwarder) = proxy_options(mirror).await?;
         let trusted = outbound::trusted_bundle(None);
-        options.extend(trusted.as_ref().map(|_| format!("Acquire::https::CaInfo \"/tmp/{CA_FILE}\";")));
+        if trusted.is_some() {
+            options.push(format!("Acquire::https::CaInfo \"/tmp/{CA_FILE}\";"));
+        }
         self.make_dirs()?;
 
         let options = options.iter().map(|line| format!("--aptopt={line}"));
@@ -169,7 +171,9 @@ impl RootBuild {
         };
 
         let cleaned = self.clean().await;
-        outcome.and_then(|packages| cleaned.map(|()| packages))
+        let packages = outcome?;
+        cleaned?;
+        Ok(packages)
     }
 
     async fn clean(&self) -> io::Result<()> {
@@ -198,22 +202,26 @@ async fn follow(mut child: Child) -> io::Result<BTreeSet<String>> {
             && let Some(mut start) = child.stdin.take()
             && let Some(pid) = child.id()
         {
+            // The first empty line comes from `ENTER`, which now waits in its new user namespace.
             for map in ["uid_map", "gid_map"] {
                 fs::write(format!("/proc/{pid}/{map}"), format!("0 {FIRST_ID} {IDS}\n"))?;
             }
             start.write_all(b"\n").await?;
         } else if let Some(package) = line.strip_prefix("Inst ") {
+            // A simulated installation prints `Inst NAME (VERSION ...`.
             packages.insert(package.split(' ').take(2).collect::<Vec<_>>().join(" "));
         } else if errors.len() < 2 && (child.stdin.is_some() || is_cause(&line)) {
             errors.push(line.trim_start_matches("E: ").to_owned());
         }
     }
 
-    match program::wait(child, program::Limit::PROGRESS).await?.status {
-        status if status.success() => Ok(packages),
-        status if errors.is_empty() => Err(io::Error::other(format!("mmdebstrap ended with {status}"))),
-        _ => Err(io::Error::other(errors.join("; "))),
+    let status = program::wait(child, program::Limit::PROGRESS).await?.status;
+    if status.success() {
+        return Ok(packages);
     }
+
+    let why = if errors.is_empty() { format!("mmdebstrap ended with {status}") } else { errors.join("; ") };
+    Err(io::Error::other(why))
 }
 
 /// Whether a line is an error of apt or dpkg. mmdebstrap's own errors are left out, because they only repeat

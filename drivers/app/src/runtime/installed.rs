@@ -34,15 +34,20 @@ pub(super) fn migration_tool(programs: &Tree) -> Option<String> {
 /// The version in the name of the runtime's installed Debian package, or an empty string if the name has
 /// none. `None` if the runtime is not installed.
 fn installed(runtime: Runtime, node: &Tree) -> Option<String> {
+    if !node.has(INIT) {
+        return None;
+    }
+
     let has = |paths: &[&str]| paths.iter().all(|path| node.has(path));
     let has_apache = has(&["/usr/sbin/apache2", "/etc/mime.types"]);
     let target = |link: &str| Some(fs::canonicalize(link).ok()?.to_str()?.to_owned());
     let is_installed = match runtime {
-        _ if !node.has(INIT) => false,
         Runtime::Php if has_apache => return super::php::version(node),
         Runtime::Php => false,
         Runtime::Java if node.has(CATALINA) && migration_tool(node).is_some() => {
-            return Some(target("/usr/bin/java")?.split('-').nth(1).unwrap_or_default().to_owned());
+            // The path is like `/usr/lib/jvm/java-17-openjdk-amd64/bin/java`.
+            let java = target("/usr/bin/java")?;
+            return Some(java.split('-').nth(1).unwrap_or_default().to_owned());
         }
         Runtime::Static => has_apache,
         Runtime::Python => {
@@ -65,11 +70,14 @@ pub fn runtimes() -> BTreeMap<Runtime, String> {
         let heading = format!("Package: {}\n", root::packages(Software::Language(runtime), series).first()?);
         let package = status.split("\n\n").find(|package| package.starts_with(&heading))?;
         let version = package.lines().find_map(|line| line.strip_prefix("Version: "))?;
-        Some(version.rsplit(':').next()?.split(['-', '+', '~']).next()?.to_owned())
+        // Debian's versions look like `1:8.2.7+dfsg-1`. Drop the epoch and the suffixes.
+        let without_epoch = version.rsplit(':').next()?;
+        Some(without_epoch.split(['-', '+', '~']).next()?.to_owned())
     };
 
-    let found = Runtime::ALL.into_iter().filter_map(|runtime| Some((runtime, installed(runtime, &node)?)));
-    found
+    let available =
+        Runtime::ALL.into_iter().filter_map(|runtime| Some((runtime, installed(runtime, &node)?)));
+    available
         .map(|(runtime, series)| (runtime, version(runtime, &series).unwrap_or_else(|| "unknown".into())))
         .collect()
 }

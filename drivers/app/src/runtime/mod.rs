@@ -137,8 +137,8 @@ pub(crate) async fn prepare(spec: &Spec, files: &Filesystem, tls: Option<&Identi
 
     match &spec.order.work {
         Work::Web => match spec.order.own_service() {
-            Some(own) => service(&site, own, &mut launch)?,
-            None => web(&site, &mut launch).await?,
+            Some(own) => prepare_service(&site, own, &mut launch)?,
+            None => prepare_web(&site, &mut launch).await?,
         },
         Work::Build(registries) => build::prepare(&site, registries, &mut launch).await?,
         Work::Task { command } | Work::Terminal { command } => launch.process.arguments = shell(command),
@@ -224,7 +224,7 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
     environment.extend(variables(&order.env, order.service.as_ref()));
     raise_header_limits(order.program.runtime, &mut environment);
 
-    let first = match order.program.runtime {
+    let path_prefix = match order.program.runtime {
         Runtime::Python => {
             // A package without dependencies has no virtual environment, so link the system's Python.
             site.files.platform.link("bin/python", "/usr/bin/python3")?;
@@ -235,7 +235,7 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
     };
 
     let path: &mut String = environment.entry("PATH".into()).or_default();
-    *path = format!("{first}{path}:{PLATFORM_DIR}/bin");
+    *path = format!("{path_prefix}{path}:{PLATFORM_DIR}/bin");
     Ok(environment)
 }
 
@@ -258,7 +258,7 @@ fn raise_header_limits(runtime: Runtime, environment: &mut BTreeMap<String, Stri
     environment.insert(name.into(), options + &own);
 }
 
-async fn web(site: &Site<'_>, launch: &mut Launch) -> io::Result<()> {
+async fn prepare_web(site: &Site<'_>, launch: &mut Launch) -> io::Result<()> {
     let program = &site.spec.order.program;
     let command = program.command.as_deref();
     let mut strips_prefix = true;
@@ -290,9 +290,11 @@ async fn web(site: &Site<'_>, launch: &mut Launch) -> io::Result<()> {
 
     let exposed =
         site.files.image.as_ref().and_then(|image| exposed_port(image, program)).filter(|port| *port != PORT);
-    let is_needed =
-        site.tls.is_some() || !site.static_dirs.is_empty() || strips_prefix && !site.prefix.is_empty();
-    if is_needed || exposed.is_some() || program.runtime == Runtime::Python && !site.prefix.is_empty() {
+    let has_prefix = !site.prefix.is_empty();
+    let handles_prefix = has_prefix && (strips_prefix || program.runtime == Runtime::Python);
+    let needs_front =
+        site.tls.is_some() || !site.static_dirs.is_empty() || handles_prefix || exposed.is_some();
+    if needs_front {
         launch.port = exposed.unwrap_or(INNER_PORT);
         launch.front =
             Some(Front { prefix: site.prefix.clone(), strips_prefix, static_dirs: site.static_dirs.clone() });
@@ -319,7 +321,7 @@ async fn web(site: &Site<'_>, launch: &mut Launch) -> io::Result<()> {
     Ok(())
 }
 
-fn service(site: &Site, service: &Service, launch: &mut Launch) -> io::Result<()> {
+fn prepare_service(site: &Site, service: &Service, launch: &mut Launch) -> io::Result<()> {
     if service.has_init {
         launch.process.arguments = vec![format!("{PLATFORM_DIR}/init"), "--".into()];
     }
@@ -341,12 +343,12 @@ fn service(site: &Site, service: &Service, launch: &mut Launch) -> io::Result<()
 fn entry_point(image: Option<&ImageConfig>) -> io::Result<Vec<String>> {
     let parts = image.into_iter().flat_map(|image| [&image.entrypoint, &image.cmd]).flatten().flatten();
     let arguments: Vec<String> = parts.cloned().collect();
-    match arguments.is_empty() {
-        true => {
-            Err(io::Error::other("the image has neither an Entrypoint nor a Cmd; push it with a command"))
-        }
-        false => Ok(arguments),
+    if arguments.is_empty() {
+        return Err(io::Error::other(
+            "the image has neither an Entrypoint nor a Cmd; push it with a command",
+        ));
     }
+    Ok(arguments)
 }
 
 /// Returns an image's only TCP port, or its HTTP port. `PORT` is set to the same value, so it does not matter
@@ -355,10 +357,10 @@ fn exposed_port(image: &ImageConfig, program: &Program) -> Option<u16> {
     let may_be_http = |port: &u16| program.honours_image && !OTHER_SERVICES.contains(port);
     match &image.tcp_ports()[..] {
         [port] => Some(*port),
-        ports => [PORT, 80].into_iter().find(|port| ports.contains(port)).or(ports
-            .iter()
-            .copied()
-            .filter(may_be_http)
-            .min()),
+        ports => {
+            let usual = [PORT, 80].into_iter().find(|port| ports.contains(port));
+            let lowest = ports.iter().copied().filter(may_be_http).min();
+            usual.or(lowest)
+        }
     }
 }

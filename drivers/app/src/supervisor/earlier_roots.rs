@@ -39,11 +39,8 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
 
     let dir = instance.spec.share_dir(persistence.share)?;
     let next = kept_root::name(order, Some(image));
-    let Some(Hidden { id, kept, document, volume, has_run_before }) =
-        spawn_blocking(move || find(&dir, next, kept)).await??
-    else {
-        return Ok(());
-    };
+    let hidden = spawn_blocking(move || find_hidden(&dir, next, kept)).await??;
+    let Some(Hidden { id, kept, document, volume, has_run_before }) = hidden else { return Ok(()) };
 
     let name = &order.name;
     if let Some(volume) = volume {
@@ -77,8 +74,9 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
         return Ok(());
     }
 
-    let more = paths.split_off(paths.len().min(PATHS_NAMED_MAX)).len();
-    if more > 0 {
+    if paths.len() > PATHS_NAMED_MAX {
+        let more = paths.len() - PATHS_NAMED_MAX;
+        paths.truncate(PATHS_NAMED_MAX);
         paths.push(format!("{more} more"));
     }
     instance.log.note(&format!(
@@ -108,8 +106,8 @@ pub(super) async fn warn_service(instance: &Instance, files: &Filesystem) -> io:
         let ids = tree.list(format!("{DIRECTORY}/{ROOTS}")).into_iter();
         ids.filter(|id| id.starts_with(&prefix) && own.as_ref() != Some(id)).find_map(|id| {
             let upper = tree.dir(kept_root::upper(&id)).ok()?;
-            let all = documents(&Tree::without_links(&through(&upper), None).ok()?, |_| false);
-            Some((id, all.into_values().next()?))
+            let written = documents(&Tree::without_links(&through(&upper), None).ok()?, |_| false);
+            Some((id, written.into_values().next()?))
         })
     };
 
@@ -137,7 +135,7 @@ struct Hidden {
     has_run_before: bool,
 }
 
-fn find(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Result<Option<Hidden>> {
+fn find_hidden(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Result<Option<Hidden>> {
     let tree = Tree::without_links(share, None)?;
     let Some(id) = found(tree.read(format!("{DIRECTORY}/{ROOTS}/{CURRENT}")))? else { return Ok(None) };
     let is_id = id.bytes().all(|byte| byte.is_ascii_hexdigit());

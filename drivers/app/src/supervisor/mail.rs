@@ -74,7 +74,7 @@ impl<Q: Queue, S: AsyncRead + AsyncWrite + Unpin> Session<Q, S> {
     pub(super) async fn run(mut self) -> io::Result<()> {
         self.reply("220 localhost ESMTP").await?;
         loop {
-            let line = String::from_utf8_lossy(&self.line(COMMAND_BYTES_MAX).await?).into_owned();
+            let line = String::from_utf8_lossy(&self.read_line(COMMAND_BYTES_MAX).await?).into_owned();
             let (verb, argument) = line.split_once(' ').unwrap_or((&line, ""));
             let verb = verb.to_ascii_uppercase();
             self.is_sendmail |= line == "EHLO sendmail";
@@ -103,7 +103,7 @@ impl<Q: Queue, S: AsyncRead + AsyncWrite + Unpin> Session<Q, S> {
     }
 
     /// Reads a line without its ending. A line longer than `bytes_max` ends the session.
-    async fn line(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
+    async fn read_line(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
         timeout(IDLE_TIMEOUT, (&mut self.stream).take(bytes_max as u64).read_until(b'\n', &mut line))
             .await??;
@@ -122,13 +122,16 @@ impl<Q: Queue, S: AsyncRead + AsyncWrite + Unpin> Session<Q, S> {
         let (mechanism, initial) = argument.split_once(' ').unwrap_or((argument, ""));
         let prompts: &[&str] = match &*mechanism.to_ascii_uppercase() {
             "PLAIN" => &["334 "],
+            // The prompts are `Username:` and `Password:` in Base64.
             "LOGIN" => &["334 VXNlcm5hbWU6", "334 UGFzc3dvcmQ6"],
             _ => return Ok("504 5.5.4 unknown mechanism"),
         };
 
-        for prompt in &prompts[usize::from(!initial.is_empty())..] {
+        // An initial response answers the first prompt.
+        let answered = usize::from(!initial.is_empty());
+        for prompt in &prompts[answered..] {
             self.reply(prompt).await?;
-            self.line(COMMAND_BYTES_MAX).await?;
+            self.read_line(COMMAND_BYTES_MAX).await?;
         }
 
         Ok("235 2.7.0 OK")
@@ -158,7 +161,7 @@ impl<Q: Queue, S: AsyncRead + AsyncWrite + Unpin> Session<Q, S> {
 
         let mut mail = Vec::new();
         loop {
-            let line = self.line(MAIL_BYTES_MAX).await?;
+            let line = self.read_line(MAIL_BYTES_MAX).await?;
             if line == b"." {
                 break;
             }
@@ -207,10 +210,12 @@ impl Queue for Instance {
             }
             super::next_second().await;
         }
+
         let mail = Mail { recipients: recipients.iter().map(Address::to_string).collect(), message: mail };
         let socket = spool.socket();
         let added = spawn_blocking(move || spool.add(key, &mail)).await;
         added.unwrap_or_else(|error| Err(error.into())).map_err(|error| temporary(error.to_string()))?;
+
         let replicated = async { UnixStream::connect(socket).await?.read_u8().await };
         let _ = timeout(REPLICATED_WITHIN, replicated).await;
         Ok(())

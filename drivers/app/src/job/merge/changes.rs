@@ -30,29 +30,31 @@ pub(super) fn list(tree: &Path) -> io::Result<Vec<FileChange>> {
     let manifest = Manifest::read(&tree.join(MANIFEST))?;
     let app = tree.join(APP);
     let mut changes = Vec::new();
+
+    // The package's directories that still exist. Nothing below a deleted or replaced directory is listed.
     let mut present = std::collections::BTreeSet::from([PathBuf::new()]);
     for path in manifest.versions.keys().filter(|path| path.0.iter().all(|name| name != PYTHON_CACHE)) {
         if !path.0.parent().is_some_and(|dir| present.contains(dir)) {
             continue;
         }
 
-        let found = Entry::read(&app.join(&path.0))?;
-        if !manifest.knows(path, &found) {
-            let kind = if found == Entry::Absent { ChangeKind::Deleted } else { ChangeKind::Modified };
+        let entry = Entry::read(&app.join(&path.0))?;
+        if !manifest.knows(path, &entry) {
+            let kind = if entry == Entry::Absent { ChangeKind::Deleted } else { ChangeKind::Modified };
             changes.push(describe(&app.join(&path.0), &path.0, kind)?);
-        } else if found == Entry::Directory {
+        } else if entry == Entry::Directory {
             present.insert(path.0.clone());
         }
     }
 
     for dir in present {
         let is_new = |path: &Path| !manifest.versions.contains_key(&StoredPath(path.to_owned()));
-        changes.extend(added(&app.join(&dir), &dir, is_new)?);
+        changes.extend(list_added(&app.join(&dir), &dir, is_new)?);
     }
 
     let is_no_session = |path: &Path| !path.ends_with(SESSIONS);
-    changes.extend(added(&tree.join(HOME), Path::new(HOME_DIR), is_no_session)?);
-    changes.extend(added(&tree.join(PATHS), Path::new("/"), |_| true)?);
+    changes.extend(list_added(&tree.join(HOME), Path::new(HOME_DIR), is_no_session)?);
+    changes.extend(list_added(&tree.join(PATHS), Path::new("/"), |_| true)?);
 
     let current = fs::read_to_string(tree.join(ROOTS).join(CURRENT)).unwrap_or_default();
     for id in names(&tree.join(ROOTS))?.into_iter().filter(|name| name != CURRENT) {
@@ -84,17 +86,17 @@ pub(super) fn written_to_root(
         }
 
         match fs::symlink_metadata(upper.join(&path)) {
-            Ok(found) if found.is_dir() => {
+            Ok(metadata) if metadata.is_dir() => {
                 pending.extend(names(&upper.join(&path))?.iter().map(|name| path.join(name)));
             }
             // Skip other file types: they are whiteouts, which mark deleted files.
-            Ok(found) if found.is_file() || found.is_symlink() => {
+            Ok(metadata) if metadata.is_file() || metadata.is_symlink() => {
                 let group: PathBuf = path.iter().take(GROUP_DEPTH).collect();
                 let slash = if group == path { "" } else { "/" };
                 let (files, size_bytes) =
                     groups.entry(format!("{}{slash}", shown.join(group).display())).or_default();
                 *files += 1;
-                *size_bytes += found.len();
+                *size_bytes += metadata.len();
             }
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(error).context(path.display());
@@ -109,7 +111,7 @@ pub(super) fn written_to_root(
 }
 
 /// Lists the new entries of `dir`. `shown` is the path that users see.
-fn added(dir: &Path, shown: &Path, is_new: impl Fn(&Path) -> bool) -> io::Result<Vec<FileChange>> {
+fn list_added(dir: &Path, shown: &Path, is_new: impl Fn(&Path) -> bool) -> io::Result<Vec<FileChange>> {
     let mut changes = Vec::new();
     for name in names(dir)?.into_iter().filter(|name| name != PYTHON_CACHE && is_new(&shown.join(name))) {
         changes.push(describe(&dir.join(&name), &shown.join(name), ChangeKind::Added)?);
@@ -141,8 +143,13 @@ fn describe(file: &Path, shown: &Path, change: ChangeKind) -> io::Result<FileCha
     let mut pending = vec![file.to_owned()];
     while let Some(path) = pending.pop() {
         match fs::symlink_metadata(&path) {
-            Ok(found) if found.is_dir() => pending.extend(names(&path)?.iter().map(|name| path.join(name))),
-            Ok(found) => (files, size_bytes) = (files + 1, size_bytes + found.len()),
+            Ok(metadata) if metadata.is_dir() => {
+                pending.extend(names(&path)?.iter().map(|name| path.join(name)))
+            }
+            Ok(metadata) => {
+                files += 1;
+                size_bytes += metadata.len();
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error).context(path.display()),
         }

@@ -315,7 +315,11 @@ impl Gate {
 
     /// Makes an installer's login last once it creates a table. What others have tried until then is forgotten.
     pub(crate) fn observe(&mut self, statement: &[u8]) {
-        if let Some(installer) = self.installer.take_if(|_| CREATES_TABLE.is_match(statement))
+        if self.installer.is_none() || !CREATES_TABLE.is_match(statement) {
+            return;
+        }
+
+        if let Some(installer) = self.installer.take()
             && !installer.is_empty()
         {
             self.journal.report_installer(self.policy.app, installer);

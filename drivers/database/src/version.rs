@@ -34,6 +34,7 @@ fn program(engine: Engine) -> Option<PathBuf> {
 
     let suite = scp_host::os::suite();
     let mut recipes: Vec<&Recipe> = Software::Engine(engine).recipes().collect();
+    // The search runs backwards, so it tries the version of this Debian release first.
     recipes.sort_by_key(|recipe| recipe.suite.codename() == suite);
     recipes.into_iter().rev().map(of_version).find(|path| path.exists())
 }
@@ -46,10 +47,16 @@ pub(crate) fn installed(engine: Engine) -> Option<String> {
     let file = program.metadata().ok()?;
     let key = (engine, file.ino(), file.ctime());
     let cached = known().get(&key).cloned();
-    cached.or_else(|| printed(&program).inspect(|version| drop(known().insert(key, version.clone()))))
+    if cached.is_some() {
+        return cached;
+    }
+
+    let version = query_version(&program)?;
+    known().insert(key, version.clone());
+    Some(version)
 }
 
-fn printed(program: &Path) -> Option<String> {
+fn query_version(program: &Path) -> Option<String> {
     let output = blocking::run(Command::new(program).arg("--version")).ok()?;
     let is_version =
         |word: &&str| word.starts_with(|first: char| first.is_ascii_digit()) && word.contains('.');
@@ -93,7 +100,7 @@ impl Sources {
     /// `is_late` means that it has waited long enough, and may use its own packages instead.
     pub(crate) fn choose(self, order: &EnsureMember, version: &str, is_late: bool) -> Option<Programs> {
         let is_awaited = order.built_versions.contains(version) && !is_late && self.refused.is_none();
-        let own = (self.has_packages).then(Root::of_node);
+        let own = self.has_packages.then(Root::of_node);
         let root = match (self.city, own) {
             (Some(city), Some(own)) if lacks_extension(&city, &own, order, version) => own,
             (Some(city), _) => city,

@@ -51,16 +51,9 @@ fn start(backup_store: &Path, id: ResourceId, request: &str) -> io::Result<Duple
     let folders = BackupFolders::new(backup_store, id);
     let (near, far) = duplex(BUFFER_BYTES);
     match request.split(' ').collect::<Vec<_>>()[..] {
-        ["list"] => answer(far, move || {
-            let all: BTreeSet<String> = folders.all().iter().flat_map(|dir| names(dir)).collect();
-            all.iter().map(|name| format!("{name}\n")).collect::<String>() + "\n"
-        }),
-        ["sizes"] => answer(far, move || {
-            sizes(&folders).iter().map(|(name, bytes)| format!("{name} {bytes}\n")).collect::<String>() + "\n"
-        }),
-        ["size"] => answer(far, move || {
-            folders.entries().filter_map(|entry| Some(entry.metadata().ok()?.len())).sum::<u64>().to_string()
-        }),
+        ["list"] => answer(far, move || name_listing(&folders)),
+        ["sizes"] => answer(far, move || size_listing(&folders)),
+        ["size"] => answer(far, move || stored_bytes(&folders).to_string()),
         ["expect", bytes] => drop(folders.choose(bytes.parse().map_err(io::Error::other)?)?),
         ["put", name] => {
             // If the file exists (it may be damaged), replace it on the same disk.
@@ -82,10 +75,11 @@ fn start(backup_store: &Path, id: ResourceId, request: &str) -> io::Result<Duple
             });
         }
         ["get", name] => {
-            let kept = fs::File::open(folders.find(checked(name)?).pop().ok_or(io::ErrorKind::NotFound)?)?;
+            let path = folders.find(checked(name)?).pop().ok_or(io::ErrorKind::NotFound)?;
+            let file = fs::File::open(path)?;
             tokio::spawn(async move {
                 let mut far = far;
-                let _ = tokio::io::copy(&mut tokio::fs::File::from_std(kept), &mut far).await;
+                let _ = tokio::io::copy(&mut tokio::fs::File::from_std(file), &mut far).await;
             });
         }
         ["remove", name] => folders.find(checked(name)?).into_iter().try_for_each(fs::remove_file)?,
@@ -93,6 +87,21 @@ fn start(backup_store: &Path, id: ResourceId, request: &str) -> io::Result<Duple
     }
 
     Ok(near)
+}
+
+/// One line with the name of each file, and then an empty line.
+fn name_listing(folders: &BackupFolders) -> String {
+    let files: BTreeSet<String> = folders.all().iter().flat_map(|dir| names(dir)).collect();
+    files.iter().map(|name| format!("{name}\n")).collect::<String>() + "\n"
+}
+
+/// One line with the name and the size of each file, and then an empty line.
+fn size_listing(folders: &BackupFolders) -> String {
+    sizes(folders).iter().map(|(name, bytes)| format!("{name} {bytes}\n")).collect::<String>() + "\n"
+}
+
+fn stored_bytes(folders: &BackupFolders) -> u64 {
+    folders.entries().filter_map(|entry| Some(entry.metadata().ok()?.len())).sum()
 }
 
 /// Creates a database's backup directory. Once an hour, also removes interrupted uploads and the expired
@@ -161,13 +170,16 @@ fn names(dir: &Path) -> Vec<String> {
 
 fn has_room(folders: &BackupFolders, dir: &Path) -> io::Result<()> {
     let room = folders.room(dir)?;
-    match room.spare_bytes() {
-        0 if room.is_share_used_up() => Err(io::Error::other(
-            "the project has used up its share of this server's disks. Have an administrator add a disk: scpctl storage list",
-        )),
-        0 => Err(io::Error::other("the disk of this server is too full for backups")),
-        _ => Ok(()),
+    if room.spare_bytes() > 0 {
+        return Ok(());
     }
+
+    let why = if room.is_share_used_up() {
+        "the project has used up its share of this server's disks. Have an administrator add a disk: scpctl storage list"
+    } else {
+        "the disk of this server is too full for backups"
+    };
+    Err(io::Error::other(why))
 }
 
 /// Returns when the disk is nearly full.
@@ -177,6 +189,7 @@ pub(super) async fn nearly_full(folders: &BackupFolders, dir: &Path) {
     }
 }
 
+/// Writes an upload to a temporary file, and renames that to `path` once it is complete and synced.
 async fn take(path: &Path, from: DuplexStream, has_room: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let mut half = path.as_os_str().to_owned();
     // Add a random suffix, because two members may upload a file of the same name concurrently.
@@ -255,11 +268,9 @@ fn forget_old(backup_store: &Path) {
 
         let is_abandoned =
             |file: &PathBuf| file.to_string_lossy().ends_with(HALF) && age(file) > BROKE_OFF_AFTER;
-        folders
-            .entries()
-            .map(|entry| entry.path())
-            .filter(is_abandoned)
-            .for_each(|file| drop(fs::remove_file(file)));
+        for file in folders.entries().map(|entry| entry.path()).filter(is_abandoned) {
+            let _ = fs::remove_file(file);
+        }
     }
 }
 

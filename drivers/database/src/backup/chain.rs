@@ -84,12 +84,14 @@ impl Chain {
         let moment = to.unwrap_or(until);
 
         let lacks_end = to.is_none() && matches!(catalog.plan(None), Err(Refusal::Gap { .. }));
-        let proof = if moment >= from && !lacks_end {
-            span.checkpoints().find(|checkpoint| time_of(checkpoint) >= moment)
-        } else {
-            None
-        };
-        let proof = proof.ok_or(OutOfRange { nearest: Some(moment.clamp(from, until)) })?;
+        let out_of_range = OutOfRange { nearest: Some(moment.clamp(from, until)) };
+        if moment < from || lacks_end {
+            return Err(out_of_range);
+        }
+
+        // End the chain at the first checkpoint that proves the log complete up to the moment.
+        let proof =
+            span.checkpoints().find(|checkpoint| time_of(checkpoint) >= moment).ok_or(out_of_range)?;
         span.range.until = time_of(proof);
         span.range.position = number_of(proof);
 
@@ -151,22 +153,25 @@ impl<'a> Span<'a> {
 }
 
 /// The latest time that the backups since the database's creation, last major upgrade or restore can restore.
-pub(super) fn end(all: &Catalog, spec: &Database) -> Option<Timestamp> {
-    spans(&all.clone().within(spec.period()), "").last().map(|span| span.range.until)
+pub(super) fn end(archive: &Catalog, spec: &Database) -> Option<Timestamp> {
+    spans(&archive.clone().within(spec.period()), "").last().map(|span| span.range.until)
 }
 
 /// Returns the chains that a backup target lacks, oldest first. `sent` is the target's newest chain; without one, the
 /// result covers the time from `at` on. Returns `None` if the archive has no chain, or has less than was sent.
 pub(super) fn to_send(
-    all: &Catalog,
+    archive: &Catalog,
     spec: &Database,
     sent: Option<ChainRange>,
     at: Timestamp,
     size: impl Fn(&str) -> u64,
 ) -> Option<Vec<Chain>> {
-    let periods: Vec<(&str, Catalog)> =
-        spec.periods().into_iter().map(|(version, period)| (version, all.clone().within(period))).collect();
-    let mut found: Vec<Span<'_>> =
+    let periods: Vec<(&str, Catalog)> = spec
+        .periods()
+        .into_iter()
+        .map(|(version, period)| (version, archive.clone().within(period)))
+        .collect();
+    let mut candidates: Vec<Span<'_>> =
         periods.iter().flat_map(|(version, period)| spans(period, version)).collect();
 
     let continues = |range: ChainRange| {
@@ -177,17 +182,19 @@ pub(super) fn to_send(
         })
     };
 
-    found.retain(|span| {
+    candidates.retain(|span| {
         let is_later = sent.is_none_or(|sent| span.range.started_at > sent.started_at);
         span.range.started_at >= spec.restored_at && (is_later || continues(span.range))
     });
 
-    let newest = found.last()?.range;
-    let covering = |moment: Timestamp| found.iter().rposition(|span| span.range.from <= moment).unwrap_or(0);
-    let mut index = if continues(found[0].range) { 0 } else { covering(sent.map_or(at, |sent| sent.until)) };
+    let newest = candidates.last()?.range;
+    let covering =
+        |moment: Timestamp| candidates.iter().rposition(|span| span.range.from <= moment).unwrap_or(0);
+    let mut index =
+        if continues(candidates[0].range) { 0 } else { covering(sent.map_or(at, |sent| sent.until)) };
     let mut chains = Vec::new();
     loop {
-        let span = &found[index];
+        let span = &candidates[index];
         if sent != Some(span.range) {
             chains.push(span.chain(&size));
         }
@@ -196,7 +203,7 @@ pub(super) fn to_send(
             // A gap in the log or an upgrade has ended this chain.
             covering(span.range.until) + 1
         } else if span.range != newest && (span.range.until < newest.until || span.is_long(spec, &size)) {
-            found.len() - 1
+            candidates.len() - 1
         } else {
             return Some(chains);
         };

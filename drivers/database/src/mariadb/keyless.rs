@@ -190,8 +190,8 @@ impl MariaDb {
         // Ignore errors, because the engine may be slow to answer during a large transaction.
         for applier in self.here.ask(&[SCANNING.into()]).await.unwrap_or_default() {
             kills.push(format!("KILL {}", column(&applier, "ID")));
-            for (table, parts) in keyless_in_use(&self.here, column(&applier, "DB")).await.unwrap_or_default()
-            {
+            let tables = keyless_in_use(&self.here, column(&applier, "DB")).await.unwrap_or_default();
+            for (table, parts) in tables {
                 let count = attempts.entry(table.clone()).or_default();
                 if *count < ATTEMPTS_MAX {
                     *count += 1;
@@ -242,11 +242,12 @@ impl MariaDb {
     /// Drops the indexes that were added for replay. An index that cannot be dropped now is left to
     /// [`Self::drop_leftover_indexes`], so that it does not delay a failover.
     pub(super) async fn drop_replay_indexes(&self) {
-        if self.indexed_tables_file().exists()
-            && let Err(error) = drop_all(&self.here.patient())
-                .await
-                .and_then(|()| fs::remove_file(self.indexed_tables_file()))
-        {
+        if !self.indexed_tables_file().exists() {
+            return;
+        }
+
+        let dropped = drop_all(&self.here.patient()).await;
+        if let Err(error) = dropped.and_then(|()| fs::remove_file(self.indexed_tables_file())) {
             tracing::warn!(database = %self.site.database, %error, "a temporary index was not dropped");
         }
     }
@@ -283,13 +284,12 @@ fn qualified(schema: &str, table: &str) -> String {
 /// Returns a schema's tables that are in use and have neither a key nor a replay index, each with the column
 /// list for such an index.
 async fn keyless_in_use(client: &Client, schema: &str) -> io::Result<Vec<(String, String)>> {
-    let mut found = Vec::new();
-    for open in
-        client.ask(&[format!("SHOW OPEN TABLES FROM {} WHERE In_use > 0", quoted_name(schema))]).await?
-    {
+    let mut keyless = Vec::new();
+    let show_open = format!("SHOW OPEN TABLES FROM {} WHERE In_use > 0", quoted_name(schema));
+    for open in client.ask(&[show_open]).await? {
         let table = column(&open, "Table");
         let of_table = format!("TABLE_SCHEMA = {} AND TABLE_NAME = {}", quoted(schema), quoted(table));
-        let columns = format!(
+        let select_columns = format!(
             "SELECT COLUMN_NAME, COLUMN_KEY, CHARACTER_MAXIMUM_LENGTH AS length, DATA_TYPE, IS_GENERATED
              FROM information_schema.COLUMNS WHERE {of_table}
                 AND NOT EXISTS (SELECT 1 FROM information_schema.STATISTICS WHERE {of_table} AND INDEX_NAME = {})
@@ -297,11 +297,12 @@ async fn keyless_in_use(client: &Client, schema: &str) -> io::Result<Vec<(String
             quoted(INDEX)
         );
 
-        found.extend(
-            index_parts(&client.ask(&[columns]).await?).map(|parts| (qualified(schema, table), parts)),
-        );
+        let columns = client.ask(&[select_columns]).await?;
+        if let Some(parts) = index_parts(&columns) {
+            keyless.push((qualified(schema, table), parts));
+        }
     }
-    Ok(found)
+    Ok(keyless)
 }
 
 /// Returns the column list for a table's temporary index, or `None` if the table has a key. A unique key

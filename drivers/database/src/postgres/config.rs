@@ -98,8 +98,8 @@ impl Postgres {
         ];
 
         // Put the owner's settings last, because the last line for a name wins.
-        let all = settings.into_iter().chain(self.owners_settings(is_standby));
-        let text: String = all.map(|(name, value)| format!("{name} = '{value}'\n")).collect();
+        let settings = settings.into_iter().chain(self.owners_settings(is_standby));
+        let text: String = settings.map(|(name, value)| format!("{name} = '{value}'\n")).collect();
         write_settings(self.conf().join("postgresql.conf"), text)
     }
 
@@ -112,14 +112,15 @@ impl Postgres {
     }
 
     pub(super) fn write_role(&self, follows: bool, asked: &Asked) -> io::Result<()> {
-        let upstream = match follows {
-            true => format!(
+        let upstream = if follows {
+            format!(
                 "host=127.0.0.1 port={UPSTREAM_PORT} user={ADMIN} password={} application_name={} \
                  keepalives_idle=2 keepalives_interval=1 keepalives_count=3",
                 self.site.password(),
                 self.site.me
-            ),
-            false => String::new(),
+            )
+        } else {
+            String::new()
         };
 
         let names = match asked {

@@ -35,6 +35,11 @@ const FULL: usize = 0xff_ffff;
 const OPEN_MAX: usize = 1 << 18;
 const STATEMENTS_MAX: usize = 1 << 15;
 
+/// A packet starts with three bytes of length and one of sequence number.
+const PREFIX_BYTES: usize = 4;
+/// Offset of a packet's body, which follows that prefix and one byte of command or status.
+const BODY_AT: usize = PREFIX_BYTES + 1;
+
 const QUIT: u8 = 0x01;
 const USE: u8 = 0x02;
 const QUERY: u8 = 0x03;
@@ -73,6 +78,7 @@ static LOOKS_BACK: LazyLock<Regex> = LazyLock::new(|| {
 /// Statements after which the text of an earlier prepared statement may mean something else.
 static CHANGES_MEANING: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"(^|[;\n]|\*/)\s*use\b|\bsql_mode\s*:?=|\bset\s+(names|charset|character)"));
+/// Matches a `KILL` statement, and captures its connection id if that has ten digits.
 static KILLS: LazyLock<Regex> = LazyLock::new(|| pattern(r"^\s*(?:/\*.*\*/\s*)?kill\b.*\s(\d{10})[\s;]*$"));
 
 pub(super) struct Session {
@@ -126,13 +132,13 @@ impl Session {
 
         match command {
             QUERY => {
-                self.runs(body)?;
+                self.note_execution(body)?;
                 self.aim_kill(body);
             }
             PREPARE => self.is_pinned |= is_pinning(body),
             EXECUTE | EXECUTE_MANY | LONG_DATA | CLOSE | RESET | FETCH => {
                 if let Some(text) = self.statements.translate(command, body)? {
-                    self.runs(text.bytes())?;
+                    self.note_execution(text.bytes())?;
                 }
             }
             KILL => {
@@ -141,7 +147,10 @@ impl Session {
             }
             USE => self.statements.pin(),
             SET_OPTION => self.login.set_option(body),
-            RESET_SESSION => (self.statements, self.is_pinned) = (Statements::default(), false),
+            RESET_SESSION => {
+                self.statements = Statements::default();
+                self.is_pinned = false;
+            }
             CHANGE_USER => self.is_opaque = true,
             _ => {}
         }
@@ -149,6 +158,7 @@ impl Session {
         match command {
             QUIT | LONG_DATA | CLOSE => {}
             PREPARE => self.replies.expect(Reply::Prepared(self.statements.announce(body, &self.memory))),
+            // The byte after the statement's id has the flags that request a cursor.
             EXECUTE if bytes_at(body, 4)? != [0] => self.replies.expect(Reply::Cursor),
             FIELDS | FETCH => self.replies.expect(Reply::Rows),
             STATISTICS => self.replies.expect(Reply::Text),
@@ -158,7 +168,7 @@ impl Session {
         Ok(())
     }
 
-    fn runs(&mut self, text: &[u8]) -> io::Result<()> {
+    fn note_execution(&mut self, text: &[u8]) -> io::Result<()> {
         if std::mem::take(&mut self.was_interrupted) && LOOKS_BACK.is_match(text) {
             return Err(io::Error::other("it would be told of our statement instead of its own"));
         }
@@ -177,7 +187,7 @@ impl Session {
     /// Replaces the ID in a `KILL QUERY`, by which drivers cancel a statement using the ID from their
     /// greeting.
     fn aim_kill(&self, text: &mut [u8]) {
-        let Some(id) = KILLS.captures(text).and_then(|found| found.get(1)) else { return };
+        let Some(id) = KILLS.captures(text).and_then(|captures| captures.get(1)) else { return };
         let place = id.range();
         let id = String::from_utf8_lossy(id.as_bytes()).parse().unwrap_or(0);
         text[place].copy_from_slice(format!("{:<10}", self.alias.resolve(id)).as_bytes());
@@ -187,7 +197,7 @@ impl Session {
 /// Whether a statement keeps the session from moving to another member. A very long statement counts as such,
 /// because the proxy has not seen its end.
 fn is_pinning(text: &[u8]) -> bool {
-    text.len() + 5 >= HEAD_BYTES || PINS.is_match(text)
+    text.len() + BODY_AT >= HEAD_BYTES || PINS.is_match(text)
 }
 
 fn length(packet: &[u8]) -> usize {
@@ -204,24 +214,24 @@ fn put(to: &mut BytesMut, number: u8, parts: &[&[u8]]) {
 #[async_trait]
 impl Protocol for Session {
     fn size(head: &[u8]) -> Option<usize> {
-        (head.len() >= 4).then(|| 4 + length(head))
+        (head.len() >= PREFIX_BYTES).then(|| PREFIX_BYTES + length(head))
     }
 
     fn request(&mut self, packet: &[u8], to: &mut BytesMut) -> io::Result<()> {
-        let before = length(packet);
-        let is_continuation = std::mem::replace(&mut self.is_continued, before == FULL);
+        let old_length = length(packet);
+        let is_continuation = std::mem::replace(&mut self.is_continued, old_length == FULL);
         if self.is_opaque || is_continuation || self.replies.awaits_file {
-            self.replies.awaits_file &= is_continuation || before > 0;
+            self.replies.awaits_file &= is_continuation || old_length > 0;
             let start = to.len();
             to.put_slice(packet);
             if self.is_opaque && packet[3..].starts_with(&[0, QUERY]) {
-                self.aim_kill(&mut to[start + 5..]);
+                self.aim_kill(&mut to[start + BODY_AT..]);
             }
             return Ok(());
         }
 
-        let [mut command] = bytes_at(packet, 4)?;
-        let mut body = packet[5..].to_vec();
+        let [mut command] = bytes_at(packet, PREFIX_BYTES)?;
+        let mut body = packet[BODY_AT..].to_vec();
         if packet.len() < HEAD_BYTES
             && let Some(bound) = self.bound.as_mut()
         {
@@ -233,12 +243,13 @@ impl Protocol for Session {
         }
         self.command(command, &mut body)?;
 
-        let after = before + 5 + body.len() - packet.len();
-        if after != before && after >= FULL {
+        // `packet` may be only the head of a long packet, so adjust the declared length by the change of the body.
+        let new_length = old_length + BODY_AT + body.len() - packet.len();
+        if new_length != old_length && new_length >= FULL {
             return Err(io::Error::other("a packet has no room for the types of its values"));
         }
 
-        to.put_uint_le(after as u64, 3);
+        to.put_uint_le(new_length as u64, 3);
         to.put_slice(&[packet[3], command]);
         to.put_slice(&body);
         Ok(())
@@ -250,7 +261,9 @@ impl Protocol for Session {
         if !self.is_opaque
             && let Seen::Prepared(prepared) = self.replies.see(packet)?
         {
-            to[start + 5..start + 9].copy_from_slice(&self.statements.add(prepared).to_le_bytes());
+            let client_id = self.statements.add(prepared);
+            let id_at = start + BODY_AT;
+            to[id_at..id_at + 4].copy_from_slice(&client_id.to_le_bytes());
         }
 
         Ok(())
@@ -270,8 +283,11 @@ impl Protocol for Session {
     }
 
     async fn restore(&mut self, ends: &mut Ends, _: &Route) -> io::Result<()> {
-        self.alias.point_to(self.login.again(&mut ends.engine, &self.saved.database).await?.into());
+        let connection_id = self.login.again(&mut ends.engine, &self.saved.database).await?;
+        self.alias.point_to(connection_id.into());
         self.saved.write(&mut ends.engine).await?;
-        self.statements.prepare_again(&mut ends.engine).await.map(|()| self.saved = Saved::default())
+        self.statements.prepare_again(&mut ends.engine).await?;
+        self.saved = Saved::default();
+        Ok(())
     }
 }

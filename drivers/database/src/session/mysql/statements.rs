@@ -50,6 +50,7 @@ impl Statements {
 
     /// Adds a statement, and returns the ID by which the client knows it.
     pub(super) fn add(&mut self, prepared: Prepared) -> u32 {
+        // Cycle through the positive 31-bit ids, and skip those in use.
         loop {
             self.last_id = self.last_id % (LAST >> 1) + 1;
             if !self.by_id.contains_key(&self.last_id) {
@@ -99,18 +100,21 @@ impl Statements {
 
         let statement = self.by_id.get_mut(&id);
         // Map an unknown id to 0: the engine has no statement 0, and reports the error itself.
-        body[..4]
-            .copy_from_slice(&statement.as_ref().map_or(0, |statement| statement.prepared.id).to_le_bytes());
+        let engine_id = statement.as_ref().map_or(0, |statement| statement.prepared.id);
+        body[..4].copy_from_slice(&engine_id.to_le_bytes());
 
         let Some(statement) = statement else { return Ok(None) };
         let text = runs.then(|| statement.prepared.text.clone());
 
         match command {
             EXECUTE => {
+                // The body has the id (4 bytes), cursor flags (1), an iteration count (4), a bitmap of NULLs, a flag
+                // for whether types follow (1), and the types.
                 statement.is_open = bytes_at(body, 4)? != [0];
                 let flag_at = 9 + statement.prepared.parameters.div_ceil(8);
                 statement.carry_types(body, flag_at, 0x01, flag_at + 1)?;
             }
+            // The body has the id (4 bytes), flags (2) of which 0x80 means that types follow, and the types.
             EXECUTE_MANY => statement.carry_types(body, 4, 0x80, 6)?,
             LONG_DATA | RESET => statement.is_open = command == LONG_DATA,
             CLOSE => drop(self.by_id.remove(&id)),
@@ -139,7 +143,9 @@ impl Statement {
 
         let (head, rest) = body.split_at_checked(at).ok_or_else(malformed)?;
         if head[flag_at] & flag != 0 {
-            rest.get(..self.prepared.parameters * 2).ok_or_else(malformed)?.clone_into(&mut self.types);
+            // Each type has two bytes.
+            let types = rest.get(..self.prepared.parameters * 2).ok_or_else(malformed)?;
+            types.clone_into(&mut self.types);
         } else if self.engine_lacks_types {
             if self.types.is_empty() {
                 return Err(io::Error::other("the types of a statement's values are not known"));

@@ -37,25 +37,27 @@ pub fn proxy() -> Option<OutboundProxy> {
 }
 
 fn setting_or(name: &str) -> Option<OutboundProxy> {
-    let variable = |name: &str| {
-        [name.to_owned(), name.to_uppercase()].iter().flat_map(std::env::var).find(|value| !value.is_empty())
-    };
+    setting().or_else(|| from_environment(name))
+}
 
-    setting().or_else(|| {
-        let text = variable(name).or_else(|| variable("all_proxy"))?;
-        let url = proxy_variable(&text)?;
-        let exceptions = variable("no_proxy").unwrap_or_default();
-        Some(OutboundProxy {
-            url: format!("{}://{}:{}", url.scheme(), url.host_str()?, url.port_or_known_default()?),
-            login: login_of(&url).map(|(user, password)| format!("{user}:{password}")),
-            exceptions: exceptions
-                .split([',', ' '])
-                .filter(|exception| !exception.is_empty())
-                .map(str::to_owned)
-                .collect(),
-            ..OutboundProxy::default()
-        })
+/// The proxy in the environment variable `name`, or else in `all_proxy`.
+fn from_environment(name: &str) -> Option<OutboundProxy> {
+    let text = variable(name).or_else(|| variable("all_proxy"))?;
+    let url = proxy_variable(&text)?;
+    let no_proxy = variable("no_proxy").unwrap_or_default();
+    let exceptions = no_proxy.split([',', ' ']).filter(|exception| !exception.is_empty());
+
+    Some(OutboundProxy {
+        url: format!("{}://{}:{}", url.scheme(), url.host_str()?, url.port_or_known_default()?),
+        login: login_of(&url).map(|(user, password)| format!("{user}:{password}")),
+        exceptions: exceptions.map(str::to_owned).collect(),
+        ..OutboundProxy::default()
     })
+}
+
+/// Reads an environment variable in lower case, or else in upper case. An empty one counts as unset.
+fn variable(name: &str) -> Option<String> {
+    [name.to_owned(), name.to_uppercase()].iter().flat_map(std::env::var).find(|value| !value.is_empty())
 }
 
 /// Parses the value of a variable such as `https_proxy`. A proxy has no path, so its last `@` ends the login.

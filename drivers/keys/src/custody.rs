@@ -98,7 +98,7 @@ impl Custody {
         self.secrets().of(dealing).is_some()
     }
 
-    fn share(&self, me: NodeId, dealing: &Dealing) -> Option<Secret> {
+    fn load_share(&self, me: NodeId, dealing: &Dealing) -> Option<Secret> {
         self.shares.load(dealing, *dealing.holders.get(&me)?).ok()
     }
 
@@ -116,7 +116,7 @@ impl Custody {
     /// This server's contribution (its share, or the secret itself) to a current member that is unlocking.
     pub fn part(&self, me: NodeId, dealing: &Dealing) -> Option<Part> {
         let secret = self.secrets().of(dealing).cloned();
-        secret.map(Part::Secret).or_else(|| self.share(me, dealing).map(Part::Share))
+        secret.map(Part::Secret).or_else(|| self.load_share(me, dealing).map(Part::Share))
     }
 
     /// Forgets the key material after this server has left its city.
@@ -130,12 +130,11 @@ impl Custody {
     pub async fn unlock(&self, city: &dyn City) -> Result<(), Error> {
         let view = city.view();
         let Some(dealing) = &view.keys.dealing else { return Ok(()) };
-        let unlocked = match self.is_unlocked(dealing) {
-            true => Ok(()),
-            false => {
-                let collected = self.collect(city, dealing, &view.members).await;
-                collected.and_then(|secret| self.adopt(dealing, secret))
-            }
+        let unlocked = if self.is_unlocked(dealing) {
+            Ok(())
+        } else {
+            let collected = self.collect(city, dealing, &view.members).await;
+            collected.and_then(|secret| self.adopt(dealing, secret))
         };
 
         // Fill the keyring even if unlocking failed, because the earlier secrets in memory still unwrap the
@@ -165,8 +164,10 @@ impl Custody {
         members: &BTreeSet<NodeId>,
     ) -> Result<Secret, Error> {
         let me = city.me();
-        let mut shares: BTreeMap<NodeId, Secret> =
-            self.share(me, dealing).map(|share| (me, share)).into_iter().collect();
+        let mut shares = BTreeMap::new();
+        if let Some(share) = self.load_share(me, dealing) {
+            shares.insert(me, share);
+        }
 
         // Also query members without a share, because one may have been unlocked with the recovery code.
         let is_small = members.len() <= 2 * HOLDERS_MAX;
@@ -198,8 +199,9 @@ impl Custody {
     fn fill_keyring(&self, keys: &Arc<CityKeys>) {
         let secrets = self.secrets();
         // Ignore `keys` if they are older than the secrets in memory, because they may lack a key rotation.
-        if keys.dealing.as_ref().map(|dealing| &dealing.generation) < secrets.by_generation.keys().next_back()
-        {
+        let offered = keys.dealing.as_ref().map(|dealing| &dealing.generation);
+        let newest = secrets.by_generation.keys().next_back();
+        if offered < newest {
             return;
         }
 
@@ -301,11 +303,14 @@ impl Dealer {
         let mut usable = view.clone();
         let mut outcome = Ok(());
         while let Some(plan) = Plan::of(&usable).filter(is_due) {
-            let index =
-                self.attempts.iter().position(|attempt| attempt.plan == plan).unwrap_or(self.attempts.len());
-            if index == self.attempts.len() {
-                self.attempts.push(Attempt::new(plan, &view.keys, &known)?);
-            }
+            let earlier = self.attempts.iter().position(|attempt| attempt.plan == plan);
+            let index = match earlier {
+                Some(index) => index,
+                None => {
+                    self.attempts.push(Attempt::new(plan, &view.keys, &known)?);
+                    self.attempts.len() - 1
+                }
+            };
 
             let Attempt { dealing, shares, .. } = &self.attempts[index];
             let mut sending = Vec::new();
@@ -317,7 +322,8 @@ impl Dealer {
                 sending.push(async move { sent.await.map_err(|why| (node, why)) });
             }
 
-            let Some((node, why)) = join_all(sending).await.into_iter().find_map(Result::err) else {
+            let first_failure = join_all(sending).await.into_iter().find_map(Result::err);
+            let Some((node, why)) = first_failure else {
                 let deal = Command::DealSecret(Box::new(DealSecret { dealer: me, dealing: dealing.clone() }));
                 return city.commit(deal).await.map_err(Error::NotCommitted).and(outcome);
             };

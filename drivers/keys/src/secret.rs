@@ -79,10 +79,12 @@ impl Secret {
         threshold: u8,
         holders: impl Iterator<Item = NodeId>,
     ) -> BTreeMap<NodeId, Self> {
+        // The polynomial's coefficients, highest degree first. The secret is the constant term.
         let coefficients: Vec<Self> =
             (1..threshold).map(|_| Self::generate()).chain([self.clone()]).collect();
-        let at = |x: Scalar| coefficients.iter().fold(Scalar::ZERO, |sum, next| sum * x + next.scalar());
-        holders.map(|node| (node, Self(at(x_of(node)).to_bytes()))).collect()
+        let value_at =
+            |x: Scalar| coefficients.iter().fold(Scalar::ZERO, |sum, next| sum * x + next.scalar());
+        holders.map(|node| (node, Self(value_at(x_of(node)).to_bytes()))).collect()
     }
 
     /// Recovers the secret by Lagrange interpolation at 0. Too few shares give a wrong value.

@@ -20,8 +20,8 @@ pub(crate) fn list(addresses: &[IpAddr]) -> Result<String, NetworkError> {
             line.split(' ').filter_map(|word| word.strip_prefix("src=")?.parse::<IpAddr>().ok());
         sources.any(|source| addresses.contains(&source))
     };
-    let all = tools::run("conntrack", &["-L"], "")?;
-    Ok(all.lines().filter(is_of_guest).filter_map(insertion).map(|line| line + "\n").collect())
+    let listing = tools::run("conntrack", &["-L"], "")?;
+    Ok(listing.lines().filter(is_of_guest).filter_map(insertion).map(|line| line + "\n").collect())
 }
 
 /// Inserts the connections that [`list`] has returned on another node, except those that ended at its router.
@@ -36,7 +36,7 @@ pub(crate) fn insert(lines: &str) -> Result<(), NetworkError> {
 /// Makes a migrated guest notice that its connections with the old node's router have ended. A guest that only waits
 /// for an answer would never send the packet to which this router replies with a reset.
 pub(crate) fn reset_local(lines: &str) -> io::Result<()> {
-    lines.lines().filter_map(local_ends).try_for_each(|[router, guest]| provoke(router, guest))
+    lines.lines().filter_map(local_ends).try_for_each(|[router, guest]| provoke_ack(router, guest))
 }
 
 /// The router's end and the guest's, if an [`insertion`] describes a TCP connection between them.
@@ -53,10 +53,14 @@ fn local_ends(line: &str) -> Option<[SocketAddr; 2]> {
 }
 
 /// Sends an empty segment outside the connection's window, which its receiver must acknowledge.
-fn provoke(from: SocketAddr, to: SocketAddr) -> io::Result<()> {
+fn provoke_ack(from: SocketAddr, to: SocketAddr) -> io::Result<()> {
     /// A header of five words, and the flag ACK.
     const LENGTH_AND_FLAGS: u16 = 0x5010;
     const CHECKSUM: usize = 8;
+    const PROTOCOL_TCP: u16 = 6;
+    const SEGMENT_BYTES: u16 = 20;
+
+    // The header in 16-bit words: ports, sequence and acknowledgement numbers, flags, window, checksum, urgent pointer.
     let mut header = [from.port(), to.port(), 0, 0, 0, 0, LENGTH_AND_FLAGS, u16::MAX, 0, 0];
 
     // The checksum also covers both addresses, the protocol's number and the segment's length.
@@ -64,7 +68,7 @@ fn provoke(from: SocketAddr, to: SocketAddr) -> io::Result<()> {
         IpAddr::V4(address) => address.to_ipv6_compatible().segments(),
         IpAddr::V6(address) => address.segments(),
     });
-    let sum = addresses.chain([6, 20]).chain(header).fold(0_u16, |sum, word| {
+    let sum = addresses.chain([PROTOCOL_TCP, SEGMENT_BYTES]).chain(header).fold(0_u16, |sum, word| {
         let (sum, carry) = sum.overflowing_add(word);
         sum + u16::from(carry)
     });
@@ -90,8 +94,8 @@ pub(crate) fn delete_to(addresses: &BTreeSet<Ipv4Addr>) -> Result<(), NetworkErr
     if addresses.is_empty() {
         return Ok(());
     }
-    let all = tools::run("conntrack", &["-L", "-f", "ipv4"], "")?;
-    filters_to(addresses, &all).into_iter().try_for_each(|(side, at)| delete(&[side, &at.to_string()]))
+    let listing = tools::run("conntrack", &["-L", "-f", "ipv4"], "")?;
+    filters_to(addresses, &listing).into_iter().try_for_each(|(side, at)| delete(&[side, &at.to_string()]))
 }
 
 /// Returns the `conntrack` filters for these addresses that match at least one connection in `listing`.
@@ -116,6 +120,8 @@ pub(crate) fn delete(filter: &[&str]) -> Result<(), NetworkError> {
 /// Returns the `conntrack` arguments that recreate an answered flow, including its NAT.
 fn insertion(line: &str) -> Option<String> {
     let words: Vec<&str> = line.split_whitespace().collect();
+
+    // Each key appears twice: for the original direction, and for the reply.
     let values = |key: &str| -> Option<[&str; 2]> {
         words.iter().filter_map(|word| word.strip_prefix(key)).collect::<Vec<_>>().try_into().ok()
     };
@@ -144,7 +150,9 @@ fn insertion(line: &str) -> Option<String> {
 
     // Keep the conntrack mark, which identifies a connection that came through another node's floating IP.
     let mark = words.iter().find_map(|word| word.strip_prefix("mark=")).filter(|mark| *mark != "0");
-    line.extend(mark.map(|mark| format!(" --mark {mark}")));
+    if let Some(mark) = mark {
+        line.push_str(&format!(" --mark {mark}"));
+    }
     Some(line)
 }
 

@@ -82,20 +82,20 @@ impl Ordered {
 
 /// The addresses that the node is to answer for.
 pub(crate) fn ordered(order: &NodeNetwork, devices: &Devices) -> BTreeMap<Ipv4Addr, Ordered> {
-    let all = order.routers.iter().flat_map(|(number, router)| {
+    let of_tenants = order.routers.iter().flat_map(|(number, router)| {
         router.answered().filter_map(move |floating| behind(*number, floating, devices))
     });
-    all.chain(order.own.as_ref().and_then(|own| on_server(own, devices))).collect()
+    of_tenants.chain(order.own.as_ref().and_then(|own| on_server(own, devices))).collect()
 }
 
 /// The addresses of services, including those for which the node stands by.
 pub(crate) fn of_services(order: &NodeNetwork, devices: &Devices) -> BTreeMap<Ipv4Addr, Ordered> {
-    let all = order.routers.iter().flat_map(|(number, router)| {
+    let services = order.routers.iter().flat_map(|(number, router)| {
         let with_duty =
             router.floating.iter().filter(|floating| router.duties.contains_key(&floating.address));
         with_duty.filter_map(move |floating| behind(*number, floating, devices))
     });
-    all.collect()
+    services.collect()
 }
 
 fn behind(router: NetNumber, floating: &Floating, devices: &Devices) -> Option<(Ipv4Addr, Ordered)> {
@@ -190,11 +190,10 @@ impl Ways {
         routers: &BTreeSet<NetNumber>,
     ) -> Self {
         let mut ways = Self::default();
-        let mut used = BTreeSet::new();
-        for (address, ordered) in
-            claims.answered().chain(kept.iter().map(|(address, floating)| (*address, floating)))
-        {
-            used.insert(ordered.uplink);
+        let mut used_uplinks = BTreeSet::new();
+        let kept = kept.iter().map(|(address, ordered)| (*address, ordered));
+        for (address, ordered) in claims.answered().chain(kept) {
+            used_uplinks.insert(ordered.uplink);
             let table = table(ordered.uplink);
             ways.rules.insert(format!("pref {PRIORITY_BACK} from {address} lookup {table}"), String::new());
 
@@ -209,7 +208,7 @@ impl Ways {
             ways.proxies.insert(format!("proxy {address} dev {}", ordered.device), String::new());
         }
 
-        if !used.is_empty() {
+        if !used_uplinks.is_empty() {
             ways.rules.insert(format!("pref {PRIORITY} lookup {TABLE}"), String::new());
             // Add a route to each local router, or replies to this node's guests would leave by the uplink's gateway.
             for router in routers {
@@ -219,7 +218,7 @@ impl Ways {
             }
         }
 
-        for place in used {
+        for place in used_uplinks {
             let (Some(uplink), Some(Some(device))) = (uplinks.get(place), devices.get(place)) else {
                 continue;
             };

@@ -72,14 +72,14 @@ impl Networks {
     /// Applies the node's desired network state. Idempotent. Returns the changes by other programs that it has reverted.
     pub async fn apply(&self, order: &NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
         let order = order.clone();
-        self.with(move |driver| driver.apply(&order)).await
+        self.with_driver(move |driver| driver.apply(&order)).await
     }
 
     /// Like [`Self::apply`], for calls every few seconds. While the desired state is unchanged and the kernel reports no change,
     /// the server's own namespace is read only twice a minute.
     pub async fn maintain(&self, order: &NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
         let order = order.clone();
-        self.with(move |driver| driver.maintain(order)).await
+        self.with_driver(move |driver| driver.maintain(order)).await
     }
 
     /// Probes the uplinks and firewalls once, and repeats the gratuitous ARP announcements that are due. To
@@ -98,19 +98,19 @@ impl Networks {
     /// Ensures that the port's tap is in the server's own namespace, where a hypervisor can open it, and
     /// returns its name. Call it before each start of the guest.
     pub async fn prepare(&self, port: ResourceId) -> Result<String, NetworkError> {
-        self.with(move |driver| driver.prepare(port)).await
+        self.with_driver(move |driver| driver.prepare(port)).await
     }
 
     /// Moves a port's tap behind its router, after the guest has opened it and before the guest runs. For an
     /// application instance it is called without [`Self::prepare`], once the host end of its veth pair is in
     /// the server's namespace.
     pub async fn plug(&self, port: ResourceId) -> Result<(), NetworkError> {
-        self.with(move |driver| driver.plug(port)).await
+        self.with_driver(move |driver| driver.plug(port)).await
     }
 
     /// Removes a tap that no guest will open again. A missing tap is not an error.
     pub async fn remove_tap(&self, port: ResourceId) -> Result<(), NetworkError> {
-        self.with(move |driver| driver.remove_tap(port)).await
+        self.with_driver(move |driver| driver.remove_tap(port)).await
     }
 
     /// Opens a TCP connection to a guest on this node, from the guest's gateway.
@@ -118,27 +118,28 @@ impl Networks {
         let namespace = self.shared.namespace(router).ok_or(NetworkError::UnknownRouter { router })?;
         let failed = move |error: io::Error| NetworkError::Unreached { router, to, why: error.to_string() };
         // Create the socket inside the router's network namespace. It stays in that namespace afterwards.
-        let make = if to.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
-        let socket = blocking(move || namespace.run(make).and_then(|made| made).map_err(failed)).await?;
+        let new_socket = if to.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
+        let socket =
+            blocking(move || namespace.run(new_socket).and_then(|created| created).map_err(failed)).await?;
         socket.connect(to).await.map_err(failed)
     }
 
     /// The tracked connections of these addresses behind a router, for [`Self::track`] on another node.
     pub async fn tracked(&self, router: NetNumber, addresses: Vec<IpAddr>) -> Result<String, NetworkError> {
-        self.behind(router, move || crate::conntrack::list(&addresses)).await
+        self.in_namespace(router, move || crate::conntrack::list(&addresses)).await
     }
 
     pub async fn track(&self, router: NetNumber, connections: String) -> Result<(), NetworkError> {
-        self.behind(router, move || crate::conntrack::insert(&connections)).await
+        self.in_namespace(router, move || crate::conntrack::insert(&connections)).await
     }
 
     /// Resets those of a migrated guest's connections that ended at the old node's router. The guest must be running.
     pub async fn reset_local(&self, router: NetNumber, connections: String) -> Result<(), NetworkError> {
         let failed = move |error: io::Error| NetworkError::namespace(&router.namespace(), &error);
-        self.behind(router, move || crate::conntrack::reset_local(&connections).map_err(failed)).await
+        self.in_namespace(router, move || crate::conntrack::reset_local(&connections).map_err(failed)).await
     }
 
-    async fn behind<T: Send + 'static>(
+    async fn in_namespace<T: Send + 'static>(
         &self,
         router: NetNumber,
         work: impl FnOnce() -> Result<T, NetworkError> + Send + 'static,
@@ -177,16 +178,16 @@ impl Networks {
 
     /// Returns the tunnels' back end, and whether they can be encrypted. Generates this node's WireGuard key if it has none.
     pub async fn tunnels(&self) -> Result<TunnelStatus, NetworkError> {
-        self.with(|driver| Ok(driver.tunnels())).await
+        self.with_driver(|driver| Ok(driver.tunnels())).await
     }
 
     /// What this node lacks, each with the command that fixes it; empty if nothing.
     pub async fn missing(&self) -> Vec<Missing> {
         // The call fails only while the process exits, when the result does not matter.
-        self.with(|driver| Ok(driver.missing())).await.unwrap_or_default()
+        self.with_driver(|driver| Ok(driver.missing())).await.unwrap_or_default()
     }
 
-    async fn with<T: Send + 'static>(
+    async fn with_driver<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Driver) -> Result<T, NetworkError> + Send + 'static,
     ) -> Result<T, NetworkError> {

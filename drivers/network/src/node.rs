@@ -123,9 +123,10 @@ impl NodeSide {
         // ports would be reachable at it.
         self.withdraw(order, &found.devices)?;
 
-        let opened = match order.routers.is_empty() {
-            true => BTreeSet::new(),
-            false => uplinks::open_up(&self.config, &rows, &found.devices)?,
+        let opened = if order.routers.is_empty() {
+            BTreeSet::new()
+        } else {
+            uplinks::open_up(&self.config, &rows, &found.devices)?
         };
 
         let own = order.own.as_ref().or(self.handover.kept_own()).cloned();
@@ -234,13 +235,11 @@ impl NodeSide {
         let held = addresses(&seen);
         let doubtful = self.claims.doubtful(&ordered, &held, self.ways.is_none());
 
+        let speakers = self.speakers(&doubtful, |address| Some(&ordered.get(&address)?.device))?;
         let mut lost = BTreeSet::new();
-        for (speaker, addresses) in
-            self.speakers(&doubtful, |address| Some(&ordered.get(&address)?.device))?
-        {
-            lost.extend(
-                arp::ask(speaker, &addresses).map_err(|error| NetworkError::arp(&error))?.into_keys(),
-            );
+        for (speaker, addresses) in speakers {
+            let replies = arp::ask(speaker, &addresses).map_err(|error| NetworkError::arp(&error))?;
+            lost.extend(replies.into_keys());
         }
 
         let before = self.claims.clone();
@@ -274,35 +273,24 @@ impl NodeSide {
         self.take_over(&before)?;
 
         let wanted = Ways::of(&self.claims, &self.kept(), &self.uplinks, &self.found.devices, &self.routers);
-        let mut repairs = Vec::new();
-        if let Some(done) = self.ways.take() {
-            repairs.extend(differences(
-                "route",
-                &expected(done.routes, &wanted.routes, &seen.routes),
-                &seen.routes,
-            ));
-            repairs.extend(differences("rule", &done.rules, &seen.rules));
-
-            let proxies = expected(done.proxies, &wanted.proxies, &seen.proxies);
-            repairs.extend(differences("neighbour", &proxies, &seen.proxies));
-
-            let locals = expected(done.locals, &wanted.locals, &seen.locals);
-            repairs.extend(differences("route", &locals, &seen.locals));
-        }
+        let repairs = match self.ways.take() {
+            Some(done) => foreign_changes(done, &wanted, seen),
+            None => Vec::new(),
+        };
 
         let proxies = changes(Verbs::NEIGHBOUR, &wanted.proxies, &seen.proxies);
-        let (gone, new): (Vec<_>, Vec<_>) =
+        let (gone_proxies, new_proxies): (Vec<_>, Vec<_>) =
             proxies.into_iter().partition(|line| line.starts_with(Verbs::NEIGHBOUR.remove));
         let routes = changes(Verbs::ROUTE, &wanted.routes, &seen.routes);
         let rules = changes(Verbs::RULE, &wanted.rules, &seen.rules);
 
-        if !new.is_empty() {
+        if !new_proxies.is_empty() {
             self.found.devices.iter().flatten().try_for_each(|device| uplinks::settle(device))?;
         }
         let (gone_locals, new_locals): (Vec<_>, Vec<_>) = changes(Verbs::ROUTE, &wanted.locals, &seen.locals)
             .into_iter()
             .partition(|line| line.starts_with(Verbs::ROUTE.remove));
-        tools::batch("ip", &[gone, gone_locals, routes, rules, new, new_locals].concat())?;
+        tools::batch("ip", &[gone_proxies, gone_locals, routes, rules, new_proxies, new_locals].concat())?;
 
         let now = self.answered_in(&wanted);
         let taken: BTreeSet<_> = now.difference(&before).copied().collect();
@@ -380,6 +368,20 @@ impl NodeSide {
     }
 }
 
+/// Describes what other programs have changed since the last reconciliation, which installed `done`.
+fn foreign_changes(done: Ways, wanted: &Ways, seen: &Ways) -> Vec<String> {
+    let routes = expected(done.routes, &wanted.routes, &seen.routes);
+    let proxies = expected(done.proxies, &wanted.proxies, &seen.proxies);
+    let locals = expected(done.locals, &wanted.locals, &seen.locals);
+
+    let mut repairs = Vec::new();
+    repairs.extend(differences("route", &routes, &seen.routes));
+    repairs.extend(differences("rule", &done.rules, &seen.rules));
+    repairs.extend(differences("neighbour", &proxies, &seen.proxies));
+    repairs.extend(differences("route", &locals, &seen.locals));
+    repairs
+}
+
 /// Returns the entries that should still exist: those of the last reconciliation (`done`), except those that the current one has
 /// already removed. Routes disappear with their router's link, and [`NodeSide::protect`] withdraws addresses early.
 fn expected(mut done: Entries, wanted: &Entries, seen: &Entries) -> Entries {
@@ -391,6 +393,7 @@ fn claims_path(config: &Config) -> PathBuf {
     config.dir.join("floating.json")
 }
 
+/// The addresses of the proxy entries and local routes, whose keys start with `proxy ADDRESS` or `local ADDRESS`.
 fn addresses(ways: &Ways) -> BTreeSet<Ipv4Addr> {
     ways.proxies
         .keys()

@@ -61,7 +61,9 @@ struct Silence {
 impl Firewall {
     pub(super) fn probe(&mut self, round: &ProbeRound, own: IpAddr, shared: &Shared) -> Vec<Blocked> {
         let (predecessors, successors) = neighbours(round, own);
-        self.receive(own, &if round.is_current { predecessors } else { BTreeSet::new() });
+        let expected = if round.is_current { predecessors } else { BTreeSet::new() };
+        self.receive(own, &expected);
+
         if self.rounds.is_multiple_of(SEND_EVERY) {
             for peer in successors {
                 // Ignore send errors, because the peer reports the missing probes.
@@ -117,11 +119,15 @@ impl Firewall {
 
     fn verdicts(&self) -> Vec<Blocked> {
         let mut blocked = Vec::new();
-        if self.forwarding_failures >= FAILURES_MIN {
-            blocked.extend(foreign_chain("forward").map(|chain| Blocked::Forwarding { chain }));
+        if self.forwarding_failures >= FAILURES_MIN
+            && let Some(chain) = foreign_chain("forward")
+        {
+            blocked.push(Blocked::Forwarding { chain });
         }
-        if self.resolver_failures >= FAILURES_MIN {
-            blocked.extend(foreign_chain("input").map(|chain| Blocked::Resolver { chain }));
+        if self.resolver_failures >= FAILURES_MIN
+            && let Some(chain) = foreign_chain("input")
+        {
+            blocked.push(Blocked::Resolver { chain });
         }
 
         if let Some((from, silence)) =
@@ -165,6 +171,7 @@ fn send_through_tunnel(round: &ProbeRound, own: IpAddr, peer: IpAddr) -> io::Res
 /// Probes whether the server forwards packets. Runs in the router's namespace. The packet is built by hand,
 /// because the kernel would otherwise deliver it without passing through the server.
 fn is_forwarded(router: NetNumber) -> io::Result<bool> {
+    const ETHERTYPE_IPV4: [u8; 2] = [8, 0];
     let to = names::transit_address(router, End::Router);
     let receiver = UdpSocket::bind((to, PROBE_PORT))?;
     receiver.set_read_timeout(Some(ARRIVES_WITHIN))?;
@@ -172,7 +179,7 @@ fn is_forwarded(router: NetNumber) -> io::Result<bool> {
 
     // As the source, use the transit link's next address, which is unused.
     let packet = empty_datagram(Ipv4Addr::from(u32::from(to) + 1), to);
-    let frame: [&[u8]; 4] = [&node_mac, &router_mac, &[8, 0], &packet];
+    let frame: [&[u8]; 4] = [&node_mac, &router_mac, &ETHERTYPE_IPV4, &packet];
     let sender = socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
     arp::send(&sender, name_to_index(&receiver, names::OUTSIDE)?, &frame.concat())?;
     Ok(receiver.recv(&mut [0]).is_ok())
@@ -180,11 +187,16 @@ fn is_forwarded(router: NetNumber) -> io::Result<bool> {
 
 /// An IPv4 header and a UDP header, from and to [`PROBE_PORT`].
 fn empty_datagram(from: Ipv4Addr, to: Ipv4Addr) -> Vec<u8> {
+    // The groups are: version and lengths; fragmentation (unused); TTL, protocol (UDP) and checksum; the two addresses.
     let mut header = [[0x45, 0, 0, 28], [0; 4], [64, 17, 0, 0], from.octets(), to.octets()].concat();
     let sum: u32 = header.chunks(2).map(|word| u32::from(u16::from_be_bytes([word[0], word[1]]))).sum();
     let folded = (sum & 0xffff) + (sum >> 16);
-    header[10..12].copy_from_slice(&(!((folded + (folded >> 16)) as u16)).to_be_bytes());
-    [header, [PROBE_PORT, PROBE_PORT, 8, 0].map(u16::to_be_bytes).concat()].concat()
+    let checksum = !((folded + (folded >> 16)) as u16);
+    header[10..12].copy_from_slice(&checksum.to_be_bytes());
+
+    // The UDP header has both ports, its own length, and no checksum.
+    let udp_header = [PROBE_PORT, PROBE_PORT, 8, 0].map(u16::to_be_bytes).concat();
+    [header, udp_header].concat()
 }
 
 /// Returns another program's filter chain at a netfilter hook, preferably one whose policy is to drop.
@@ -194,6 +206,8 @@ fn foreign_chain(hook: &str) -> Option<String> {
     let chains = listing["nftables"].as_array().into_iter().flatten().map(|entry| &entry["chain"]);
     let chains =
         chains.filter(|chain| chain["hook"] == hook && chain["type"] == "filter" && chain["table"] != "scp");
+
+    // `false` sorts first: prefer a chain that drops, then one for IPv4, then one whose priority is not negative.
     let chain = chains.filter(|chain| chain["family"] != "bridge").min_by_key(|chain| {
         (
             chain["policy"] != "drop",

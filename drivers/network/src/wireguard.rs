@@ -79,6 +79,18 @@ fn configuration(private: &str, peers: &Peers) -> String {
     text
 }
 
+/// Returns the output of `wg show dump` without the counters and the private key.
+fn stable_fields(dump: &str) -> String {
+    let mut text = String::new();
+    for (index, line) in dump.lines().enumerate() {
+        // The device's line: private key, public key, port. A peer's: public key, shared key, endpoint, addresses.
+        let is_device = index == 0;
+        let fields: Vec<&str> = line.split('\t').take(4).skip(usize::from(is_device)).collect();
+        text.push_str(&fields.join(" "));
+    }
+    text
+}
+
 impl WireGuard {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
@@ -103,10 +115,10 @@ impl WireGuard {
             return Err(missing.clone());
         }
 
-        let found = probe().and_then(|()| self.load_or_create_key());
-        self.key = found.clone().ok();
-        self.lacked = found.clone().err().map(|error| (Instant::now(), error));
-        found
+        let key = probe().and_then(|()| self.load_or_create_key());
+        self.key = key.clone().ok();
+        self.lacked = key.clone().err().map(|missing| (Instant::now(), missing));
+        key
     }
 
     fn load_or_create_key(&self) -> Result<WireGuardKey, Missing> {
@@ -139,14 +151,7 @@ impl WireGuard {
 
     /// Everything that [`Self::set_up`] makes, without counters and the private key. What cannot be read is left out.
     fn listing(&self) -> String {
-        let peers = tools::run("wg", &["show", WIREGUARD, "dump"], "").map(|dump| {
-            // The device's line: private key, public key, port. A peer's: public key, shared key, endpoint, addresses.
-            let fields = |(place, line): (usize, &str)| {
-                line.split('\t').take(4).skip(usize::from(place == 0)).collect::<Vec<_>>().join(" ")
-            };
-            dump.lines().enumerate().map(fields).collect()
-        });
-
+        let peers = tools::run("wg", &["show", WIREGUARD, "dump"], "").map(|dump| stable_fields(&dump));
         let parts = [
             peers,
             tools::run("ip", &["-4", "address", "show", "dev", WIREGUARD], ""),

@@ -76,20 +76,17 @@ pub(super) struct SnapshotFile {
 impl SnapshotFile {
     /// Starts a snapshot file on an empty disk. It becomes valid with the first commit.
     pub(super) fn new(number: u64, disk: Rc<dyn Disk>) -> Self {
-        let (locks, committing, commits, requested, served, has_unsynced_data, has_ended) =
-            Default::default();
-        let table = RefCell::new(Table::new());
         Self {
             number,
             disk,
-            table,
-            locks,
-            committing,
-            commits,
-            requested,
-            served,
-            has_unsynced_data,
-            has_ended,
+            table: RefCell::new(Table::new()),
+            locks: Locks::default(),
+            committing: Mutex::default(),
+            commits: Cell::new(0),
+            requested: Cell::new(0),
+            served: Cell::new(0),
+            has_unsynced_data: Cell::new(false),
+            has_ended: Cell::new(false),
         }
     }
 
@@ -114,22 +111,30 @@ impl SnapshotFile {
         file.commits.set(commits);
         store.snapshot_commits.set(commits);
 
-        for first in (0..pages).step_by(GROUP_PAGES) {
-            let bytes = read(&*file.disk, page_offset(first), GROUP_PAGES.min(pages - first) * BLOCK).await?;
-            for (sector, position) in
-                bytes.as_chunks::<SECTOR>().0.iter().zip((page_offset(first)..).step_by(SECTOR))
-            {
-                let numbers = unseal(sector, position ^ file.number);
+        file.read_records(pages).await?;
+        Ok(file)
+    }
+
+    /// Fills the table from the first `pages` pages of records.
+    async fn read_records(&self, pages: usize) -> io::Result<()> {
+        for first_page in (0..pages).step_by(GROUP_PAGES) {
+            let offset = page_offset(first_page);
+            let bytes = read(&*self.disk, offset, GROUP_PAGES.min(pages - first_page) * BLOCK).await?;
+            let (sectors, _) = bytes.as_chunks::<SECTOR>();
+
+            for (sector, position) in sectors.iter().zip((offset..).step_by(SECTOR)) {
+                let numbers = unseal(sector, position ^ self.number);
                 let numbers = numbers.ok_or_else(|| damage("the records of the snapshots are damaged"))?;
                 for record in numbers.as_chunks::<RECORD_NUMBERS>().0 {
-                    file.table.borrow_mut().push(Record::decode(record));
+                    self.table.borrow_mut().push(Record::decode(record));
                 }
             }
         }
 
-        Ok(file)
+        Ok(())
     }
 
+    /// Returns the header's numbers: [`MAGIC`], the pages of records, the commits, and the store's generation.
     async fn read_header(&self) -> io::Result<Vec<u64>> {
         let page = read(&*self.disk, 0, BLOCK).await?;
         let numbers = unseal(&page[..SECTOR], self.number).filter(|numbers| numbers[0] == MAGIC);
@@ -167,7 +172,8 @@ impl SnapshotFile {
     fn fail(&self, store: &Store, error: &io::Error) {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         let is_full = matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge);
-        if !self.has_ended.replace(true) && !is_full && !is_permanent(error) {
+        let had_ended = self.has_ended.replace(true);
+        if !had_ended && !is_full && !is_permanent(error) {
             store.stop(format!("the snapshots cannot be saved: {error}"));
         }
     }
@@ -250,12 +256,13 @@ impl SnapshotFile {
         let end = first + first.clamp(1, GROWTH_PAGES_MAX);
         self.disk.run(Operation::Grow { length: slot_offset(end * PAGE_RECORDS) }).await?;
 
-        self.run_all(
-            (first..end).map(|page| self.encode_page(page, &[Record::Free; PAGE_RECORDS])).collect(),
-        )
-        .await?;
+        let empty_pages = (first..end).map(|page| self.encode_page(page, &[Record::Free; PAGE_RECORDS]));
+        self.run_all(empty_pages.collect()).await?;
         self.sync().await.inspect_err(|error| self.fail(store, error))?;
-        (first * PAGE_RECORDS..end * PAGE_RECORDS).for_each(|_| self.table.borrow_mut().push(Record::Free));
+
+        for _ in first * PAGE_RECORDS..end * PAGE_RECORDS {
+            self.table.borrow_mut().push(Record::Free);
+        }
         Ok(())
     }
 
@@ -310,10 +317,9 @@ impl SnapshotFile {
                 if version.digest == UNKNOWN_DIGEST {
                     self.set_digest(slot, version, digest_of(&buffer));
                 }
-                store
-                    .cipher()
-                    .iter()
-                    .for_each(|cipher| cipher.decrypt(first_block(version.chunk), &mut buffer));
+                if let Some(cipher) = store.cipher().as_ref() {
+                    cipher.decrypt(first_block(version.chunk), &mut buffer);
+                }
                 return Ok(buffer);
             }
         }
@@ -372,9 +378,8 @@ impl SnapshotFile {
         for chunk in unsaved {
             let digest = digests[(chunk - part.start) as usize];
             if digest != 0 || change == Change::Write {
-                saves.push(
-                    self.save_chunk(store, Version { chunk, serial: last.serial + 1, checksum: 0, digest }),
-                );
+                let version = Version { chunk, serial: last.serial + 1, checksum: 0, digest };
+                saves.push(self.save_chunk(store, version));
             }
         }
 
@@ -388,8 +393,8 @@ impl SnapshotFile {
 
     async fn save_chunk(&self, store: &Store, version: Version) -> io::Result<()> {
         let offset = version.chunk * CHUNK_BYTES;
-        match self.read_unchanged(store, offset..(offset + CHUNK_BYTES).min(store.header().size_bytes)).await
-        {
+        let end = (offset + CHUNK_BYTES).min(store.header().size_bytes);
+        match self.read_unchanged(store, offset..end).await {
             Ok(old) if version.digest == UNKNOWN_DIGEST => {
                 self.add(store, Version { digest: 0, ..version }, &old).await
             }
@@ -412,7 +417,10 @@ impl SnapshotFile {
                 // Ignore errors: if the space is not freed, later versions reuse it.
                 let _ = self.disk.run(punch).await;
             }
-            batch.iter().for_each(|slot| self.table.borrow_mut().stage(*slot, Record::Free));
+
+            for slot in batch {
+                self.table.borrow_mut().stage(*slot, Record::Free);
+            }
             self.commit(store).await?;
             self.table.borrow_mut().free.extend(batch);
         }

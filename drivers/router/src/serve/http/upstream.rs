@@ -162,11 +162,14 @@ struct Streamed {
 
 impl RequestBody {
     pub(super) fn new(body: Incoming, client: &Arc<Client>) -> Self {
-        Self((!body.is_end_stream()).then(|| {
-            let state = UploadState { is_in_progress: true, ..UploadState::default() };
-            let upload = Arc::new(Upload(Mutex::new(state)));
-            Box::new(Streamed { buffered: VecDeque::new(), body, upload, busy: Busy::new(client) })
-        }))
+        if body.is_end_stream() {
+            return Self(None);
+        }
+
+        let state = UploadState { is_in_progress: true, ..UploadState::default() };
+        let upload = Arc::new(Upload(Mutex::new(state)));
+        let streamed = Streamed { buffered: VecDeque::new(), body, upload, busy: Busy::new(client) };
+        Self(Some(Box::new(streamed)))
     }
 
     /// Whether the client has sent all of the body.

@@ -18,7 +18,7 @@
 use std::{
     fs, io,
     net::Ipv4Addr,
-    os::unix::fs::{MetadataExt, chown},
+    os::unix::fs::{MetadataExt, PermissionsExt, chown},
     path::PathBuf,
     process::Command,
     time::Duration,
@@ -142,11 +142,13 @@ impl IscsiTargets {
 
             let answer = probe(target).await;
             let export = files.export();
-            let is_hung = watchdog.is_hung(&files.tgtd(), answer.is_ok())
-                | watchdog.is_hung(&export.pid_file(), export.answers().await);
-            let reason = match failure(&target.head, &record, files) {
+            // Both checks always run, because the watchdog counts each probe.
+            let is_tgtd_hung = watchdog.is_hung(&files.tgtd(), answer.is_ok());
+            let is_export_hung = watchdog.is_hung(&export.pid_file(), export.answers().await);
+
+            let reason = match find_failure(&target.head, &record, files) {
                 Some(reason) => reason,
-                None if is_hung => "one of its processes hangs",
+                None if is_tgtd_hung || is_export_hung => "one of its processes hangs",
                 None => {
                     is_working = true;
                     let Some(reason) = self.reason_to_renew(&target.head, &record, files).await else {
@@ -189,7 +191,8 @@ impl IscsiTargets {
         ignore_missing(fs::remove_dir_all(&control))?;
         fs::create_dir(&control)?;
         chown(&control, Some(user), Some(user))?;
-        fs::set_permissions(&control, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
+        fs::set_permissions(&control, fs::Permissions::from_mode(0o700))?;
+
         let setup = tgtd::Setup { volume, user, control, disk: export.mount_point };
         let daemon = Supervised::at(files.tgtd());
         let mut command = Command::new("unshare");
@@ -199,6 +202,7 @@ impl IscsiTargets {
             let cause = daemon.last_log_line();
             io::Error::other(format!("tgtd does not start: {error}; its log ends with: {cause}"))
         })?;
+
         self.start_portal(target, user, files).await?;
         scp_host::file::write_private(files.device(), "")
     }
@@ -240,7 +244,8 @@ impl IscsiTargets {
     }
 }
 
-fn failure(head: &Server, record: &Record, files: &Files) -> Option<&'static str> {
+/// Returns why the target cannot serve, as far as its files and processes show.
+fn find_failure(head: &Server, record: &Record, files: &Files) -> Option<&'static str> {
     let socket = fs::metadata(&head.head_socket).map(|socket| socket.ino());
     let pid_files = [files.portal(), files.tgtd(), files.export().pid_file(), files.guard()];
     if record.epoch != head.epoch || socket.is_ok_and(|inode| inode != record.socket_inode) {

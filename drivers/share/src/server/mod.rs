@@ -116,17 +116,14 @@ impl Files {
         let socket_inode = rustix::fs::fstat(&socket)?.st_ino;
         let is_only_local = user == export::User::Ext4 && server.local_use == LocalUse::Only;
         let record = Record { epoch: server.epoch, size, socket_inode, is_only_local };
+
         if let Some(parent) = self.0.parent() {
             scp_host::file::make_dir(parent)?;
         }
         scp_host::file::make_dir(&self.0)?;
         scp_host::file::replace(&self.0.join("server.json"), &serde_json::to_vec(&record)?)?;
-        // The namespace stays when the server is replaced: the router may hold it open.
-        if Namespace::open(namespace).is_err() {
-            ignore_missing(fs::remove_file(Path::new(NAMES).join(namespace)))?;
-            ip(format!("netns add {namespace}")).await?;
-        }
-        ip(format!("-n {namespace} link set lo up")).await?;
+
+        ensure_namespace(namespace).await?;
         if user == export::User::Tgtd {
             // Remove the iSCSI portal's address, so that initiators cannot connect until the target exists.
             ip(format!("-n {namespace} address flush dev lo scope global")).await?;
@@ -321,13 +318,13 @@ impl Shares {
                 let reason = match reason {
                     Some(reason) => reason,
                     None if is_outdated => "scpd was upgraded",
-                    None => return verdict(&files, answer),
+                    None => return explain_answer(&files, answer),
                 };
                 tracing::warn!(volume = %server.volume, reason, "replacing a share's server");
 
                 // Report a startup error that occurred after the starting call had returned, because no earlier call has seen it.
                 if answer.is_err() && files.problem().exists() {
-                    let problem = verdict(&files, answer);
+                    let problem = explain_answer(&files, answer);
                     return files.stop(UNMOUNT_TIMEOUT).await.and(problem);
                 }
 
@@ -340,12 +337,15 @@ impl Shares {
 
         state.probe = None;
         self.start(server, &files).await?;
+        self.wait_for_start(server, &files, state).await
+    }
 
+    async fn wait_for_start(&self, server: &Server, files: &Files, state: &mut State) -> io::Result<()> {
         let deadline = Instant::now() + START_WAIT;
         loop {
             let answer = self.ping(server.volume, state).await;
             if answer.is_ok() || Instant::now() > deadline || process::find(&files.ganesha()).is_none() {
-                return verdict(&files, answer);
+                return explain_answer(files, answer);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -372,8 +372,8 @@ impl Shares {
     pub async fn probe(&self, volume: ResourceId) -> io::Result<Usage> {
         let files = self.server_files(volume);
         let usage = self.query_usage(volume, &mut None).await;
-        let usage =
-            usage.map_err(|error| verdict(&files, Err(error)).expect_err("an error stays an error"))?;
+        let usage = usage
+            .map_err(|error| explain_answer(&files, Err(error)).expect_err("an error stays an error"))?;
         files
             .export()
             .ping()
@@ -446,7 +446,8 @@ async fn reason_to_replace(
     }
 }
 
-fn verdict(files: &Files, answer: io::Result<()>) -> io::Result<()> {
+/// Adds to a probe's answer what the server's files say. A recorded startup problem overrides any answer.
+fn explain_answer(files: &Files, answer: io::Result<()>) -> io::Result<()> {
     if let Ok(problem) = fs::read_to_string(files.problem()) {
         return Err(io::Error::other(problem));
     }
@@ -469,6 +470,15 @@ async fn head_size(server: &Server) -> io::Result<u64> {
     let socket = server.head_socket.clone();
     let head = tokio::task::spawn_blocking(move || nbd::Head::connect(&socket)).await?;
     head.map(|head| head.size).map_err(|error| no_head(&error))
+}
+
+/// Creates a network namespace unless it exists. It stays when the server is replaced: the router may hold it open.
+async fn ensure_namespace(namespace: &str) -> io::Result<()> {
+    if Namespace::open(namespace).is_err() {
+        ignore_missing(fs::remove_file(Path::new(NAMES).join(namespace)))?;
+        ip(format!("netns add {namespace}")).await?;
+    }
+    ip(format!("-n {namespace} link set lo up")).await
 }
 
 async fn ip(words: String) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -55,13 +56,11 @@ struct Holder {
 
 impl Holder {
     fn new(file: &nfs_fh3) -> Self {
-        let file = file.clone();
-        let ranges = Ranges::default();
         Self {
-            file,
+            file: file.clone(),
             descriptor: 0,
             processes: Processes::default(),
-            ranges,
+            ranges: Ranges::default(),
             open: None,
             locks: None,
             change: None,
@@ -74,28 +73,39 @@ impl Holder {
         !self.ranges.0.is_empty()
     }
 
+    /// Opens the file, unless this session has opened it already.
+    async fn ensure_open(
+        &mut self,
+        session: &mut Session,
+        owner: Owner,
+        reclaims: bool,
+    ) -> Result<StateId, Failure> {
+        if let Some(open) = self.open {
+            return Ok(open);
+        }
+
+        // Try to open for writing first, because `flock` can be exclusive even on a read-only descriptor.
+        let opening = |may_write| Operations::on(&self.file).open(owner, may_write, reclaims);
+        let mut results = match session.call(opening(true)).await {
+            Err(NO_ACCESS) => session.call(opening(false)).await?,
+            results => results?,
+        };
+
+        let open = results.of_file().and_then(|result| result.state_id()).ok_or(MALFORMED)?;
+        self.open = Some(open);
+        Ok(open)
+    }
+
     /// Takes a lock, and returns the file's change attribute.
     async fn lock(
         &mut self,
         session: &mut Session,
         owner: Owner,
-        (range, kind): (Range, Kind),
+        range: Range,
+        kind: Kind,
         reclaims: bool,
     ) -> Result<Option<u64>, Failure> {
-        let open = match self.open {
-            Some(open) => open,
-            None => {
-                // Try to open for writing first, because `flock` can be exclusive even on a read-only
-                // descriptor.
-                let opening = |may_write| Operations::on(&self.file).open(owner, may_write, reclaims);
-                let mut results = match session.call(opening(true)).await {
-                    Err(NO_ACCESS) => session.call(opening(false)).await,
-                    results => results,
-                }?;
-                *self.open.insert(results.of_file().and_then(|result| result.state_id()).ok_or(MALFORMED)?)
-            }
-        };
-
+        let open = self.ensure_open(session, owner, reclaims).await?;
         let start = Operations::on(&self.file).lock(range, kind, reclaims);
         let operations = match &self.locks {
             Some(locks) => start.for_known_owner(locks),
@@ -115,8 +125,8 @@ impl Holder {
         owner: Owner,
         reclaims: bool,
     ) -> Result<bool, Failure> {
-        for lock in self.ranges.0.clone() {
-            match self.lock(session, owner, lock, reclaims).await {
+        for (range, kind) in self.ranges.0.clone() {
+            match self.lock(session, owner, range, kind, reclaims).await {
                 Ok(change) if reclaims || change == self.change => {}
                 Ok(_) | Err(Failure::Status(_)) => return Ok(false),
                 Err(Failure::NoSession) => return Err(Failure::NoSession),
@@ -133,6 +143,11 @@ impl Holder {
         let range = if self.has_locks() { range } else { Range::ALL };
         session.call(Operations::on(&self.file).unlock(locks, range)).await.map(drop)
     }
+}
+
+/// The range of keys that the holders of one file have in a [`Table`].
+fn holder_keys(inode: u64) -> RangeInclusive<(u64, u64)> {
+    (inode, 0)..=(inode, u64::MAX)
 }
 
 /// Runs a step, and repeats it in a new session whenever its session ends.
@@ -173,7 +188,7 @@ impl Table {
     /// The owners of a file's locks, each with the descriptor through which it last locked.
     pub fn owners(&self, inode: u64) -> Vec<(u64, u64)> {
         self.holders
-            .range((inode, 0)..=(inode, u64::MAX))
+            .range(holder_keys(inode))
             .map(|(&(_, owner), holder)| (owner, holder.descriptor))
             .collect()
     }
@@ -190,8 +205,11 @@ impl Table {
             holder.descriptor = descriptor;
             holder.processes = Processes::of(pid);
             let owner = Owner { client: self.session.client, inode, number };
-            let change = holder.lock(&mut self.session, owner, (range, kind), false).await;
-            change.inspect(|_| holder.ranges.set(range, Some(kind)))
+            let change = holder.lock(&mut self.session, owner, range, kind, false).await;
+            if change.is_ok() {
+                holder.ranges.set(range, Some(kind));
+            }
+            change
         });
 
         match result {
@@ -218,7 +236,8 @@ impl Table {
 
         let mut result = holder.unlock(&mut self.session, Range::ALL).await;
         if let Some(open) = &holder.open {
-            result = result.and(self.session.call(Operations::on(&holder.file).close(open)).await.map(drop));
+            let closed = self.session.call(Operations::on(&holder.file).close(open)).await;
+            result = result.and(closed.map(drop));
         }
 
         match result {
@@ -252,7 +271,7 @@ impl Table {
     /// the number of bytes written, or `None` if the file is not locked.
     pub async fn write(&mut self, inode: u64, offset: u64, bytes: &[u8]) -> Result<Option<u32>, Failure> {
         let mut results = in_session!(self, {
-            let holders = self.holders.range((inode, 0)..=(inode, u64::MAX)).map(|(_, holder)| holder);
+            let holders = self.holders.range(holder_keys(inode)).map(|(_, holder)| holder);
             if holders.clone().any(|holder| holder.is_lost) {
                 return Err(LOST);
             }
@@ -267,7 +286,9 @@ impl Table {
     }
 
     fn note_change(&mut self, inode: u64, change: Option<u64>) {
-        self.holders.range_mut((inode, 0)..=(inode, u64::MAX)).for_each(|(_, holder)| holder.change = change);
+        for (_, holder) in self.holders.range_mut(holder_keys(inode)) {
+            holder.change = change;
+        }
     }
 
     /// Renews the lease, or ends an idle session. It also notices a new server.

@@ -126,17 +126,7 @@ impl StoreFiles {
         }
 
         let dir = file.parent().expect("a store is in a directory");
-        // libvirt creates a TPM only in an empty directory.
-        let removed = match kind {
-            StoreKind::Variables => fs::remove_file(file),
-            StoreKind::Tpm => fs::remove_dir_all(dir),
-        };
-
-        match removed {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) => sync_dir(if kind == StoreKind::Tpm { dir.parent().unwrap_or(dir) } else { dir })?,
-            Err(_) => {}
-        }
+        remove_store(kind, file, dir)?;
 
         if !is_empty {
             let missing: Vec<&Path> = dir.ancestors().take_while(|above| !above.exists()).collect();
@@ -153,7 +143,7 @@ impl StoreFiles {
             return None;
         }
 
-        fs::symlink_metadata(self.file(kind)).and_then(|found| found.modified()).ok()
+        fs::symlink_metadata(self.file(kind)).and_then(|metadata| metadata.modified()).ok()
     }
 
     /// The contents of a store whose [`Self::modified`] is known, or `None` if the guest is writing to it.
@@ -172,6 +162,21 @@ impl StoreFiles {
         }
 
         Ok(Some(StoreContents(Arc::new(contents))))
+    }
+}
+
+/// Durably removes a store's `file`, which is in `dir`, if it exists.
+fn remove_store(kind: StoreKind, file: &Path, dir: &Path) -> io::Result<()> {
+    let (removed, changed_dir) = match kind {
+        StoreKind::Variables => (fs::remove_file(file), dir),
+        // libvirt creates a TPM only in an empty directory.
+        StoreKind::Tpm => (fs::remove_dir_all(dir), dir.parent().unwrap_or(dir)),
+    };
+
+    match removed {
+        Ok(()) => sync_dir(changed_dir),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
     }
 }
 

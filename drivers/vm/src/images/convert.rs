@@ -78,8 +78,8 @@ impl Converter {
         make_dir(&dir)?;
         for entry in fs::read_dir(&dir)? {
             let entry = entry?;
-            if let Err(error) = remove(&sandboxes, &entry.file_name().to_string_lossy(), &entry.path()).await
-            {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if let Err(error) = remove(&sandboxes, &name, &entry.path()).await {
                 tracing::warn!(%error, "an interrupted conversion was not removed");
             }
         }
@@ -121,24 +121,27 @@ impl Converter {
             error = &mut outgrown => return Err(job.failed(&error)),
         };
 
-        let percent = Arc::new(AtomicU8::new(0));
-        {
-            let mut percents = lock(&self.percents);
-            percents.retain(|_, percent| percent.strong_count() > 0);
-            percents.insert(image, Arc::downgrade(&percent));
-        }
-
+        let percent = self.track_progress(image);
         let limit = TIME_BASE + Duration::from_secs(source_bytes >> 20);
         tokio::select! {
             done = job.run(source_bytes, percent.clone()) => done?,
             error = outgrown => return Err(job.failed(&error)),
-            () = job.hangs() => return Err(interrupted(&format!("did nothing for {} s", IDLE_MAX.as_secs()))),
+            () = job.wait_for_hang() => return Err(interrupted(&format!("did nothing for {} s", IDLE_MAX.as_secs()))),
             () = tokio::time::sleep(limit) => return Err(interrupted(&format!("did not end in {} s", limit.as_secs()))),
         }
 
         let target = job.finish().await.map_err(|error| job.failed(&error))?;
         let total = target.metadata().await.map_err(|error| job.failed(&error))?.len();
         Ok((read(target, total, percent.clone()), percent))
+    }
+
+    /// Returns a new percentage, which [`Self::percent`] reports until it is dropped.
+    fn track_progress(&self, image: ImageId) -> Arc<AtomicU8> {
+        let percent = Arc::new(AtomicU8::new(0));
+        let mut percents = lock(&self.percents);
+        percents.retain(|_, percent| percent.strong_count() > 0);
+        percents.insert(image, Arc::downgrade(&percent));
+        percent
     }
 
     fn job(&self, source: Source) -> Job {
@@ -243,6 +246,13 @@ struct Extent {
     offset: Option<u64>,
 }
 
+/// Parses a line of `qemu-img map`, and returns where the extent's data ends in the source file.
+fn extent_end(line: &str) -> Option<u64> {
+    let extent: Extent = serde_json::from_str(line.trim().trim_matches(['[', ']', ','])).ok()?;
+    let offset = extent.offset?;
+    extent.data.then_some(offset.saturating_add(extent.length))
+}
+
 impl Job {
     fn failed(&self, error: &io::Error) -> TakeError {
         TakeError::Failed(disk_error(DOING, &self.sandbox.data, error))
@@ -305,27 +315,26 @@ impl Job {
         let source = format!("{options},file.driver=file,file.filename={SOURCE}");
         self.check_info(&source).await?;
 
-        // Check for truncation first, because `convert` reads data missing from the end of a VMDK or VDI as
-        // zeros.
-        let map = ["qemu-img", "map", "--output=json", "--image-opts", &source];
-        let end = self.qemu_img(&map, b'\n', 0, |end, line| {
-            let extent = serde_json::from_str::<Extent>(line.trim().trim_matches(['[', ']', ','])).ok();
-            let stored = extent
-                .filter(|extent| extent.data)
-                .and_then(|extent| Some(extent.offset?.saturating_add(extent.length)));
-            *end = stored.unwrap_or(0).max(*end);
-        });
+        self.check_truncation(&source, source_bytes).await?;
+        self.write_target(&source, percent).await
+    }
 
-        if end.await.map_err(|error| self.refused(&error))? > source_bytes {
+    /// Refuses a source that refers to data beyond its end, which `convert` would read as zeros in a VMDK or VDI.
+    async fn check_truncation(&self, source: &str, source_bytes: u64) -> Result<(), TakeError> {
+        let map = ["qemu-img", "map", "--output=json", "--image-opts", source];
+        let data_end =
+            self.qemu_img(&map, b'\n', 0, |end, line| *end = extent_end(line).unwrap_or(0).max(*end));
+        let data_end = data_end.await.map_err(|error| self.refused(&error))?;
+        if data_end > source_bytes {
             return Err(self.source.truncated().into());
         }
 
-        self.write_target(&source, percent).await
+        Ok(())
     }
 
     /// Returns when the sandbox has stopped using the CPU. The progress percentage of a large disk changes
     /// too rarely to show a hang.
-    async fn hangs(&self) {
+    async fn wait_for_hang(&self) {
         let cpu_time = || Group::of(self.sandboxes.find(&self.sandbox.name)?).ok()?.cpu_time();
         let mut used = None;
         let mut since = Instant::now();
@@ -379,11 +388,14 @@ impl Job {
 
         let Err(error) = converted.await else { return Ok(()) };
         let reports = |text: &str| error.to_string().contains(text);
-        Err(match reports("File too large") {
-            true if bytes_max == IMAGE_BYTES_MAX => Refusal::too_large().into(),
-            is_over if is_over || reports("No space left") => self.failed(&io::ErrorKind::StorageFull.into()),
-            _ => self.refused(&error),
-        })
+        let is_over_limit = reports("File too large");
+        if is_over_limit && bytes_max == IMAGE_BYTES_MAX {
+            return Err(Refusal::too_large().into());
+        }
+        if is_over_limit || reports("No space left") {
+            return Err(self.failed(&io::ErrorKind::StorageFull.into()));
+        }
+        Err(self.refused(&error))
     }
 
     /// Runs a command in the sandbox, and folds the records of its output, each of which ends with `delimiter`.
@@ -419,8 +431,11 @@ impl Job {
         let message = message.rsplit_once("': ").map_or(&*message, |(_, cause)| cause);
         let name = self.source.name();
         let message = message.trim_start_matches("qemu-img: ");
+        if message.contains("truncated") {
+            return self.source.truncated().into();
+        }
+
         let refusal = match self.source {
-            _ if message.contains("truncated") => self.source.truncated(),
             Source::Vhdx if message.contains("check -r all") => Refusal::new(
                 "image_corrupt",
                 "this VHDX was in use when it was copied, and its log has not been replayed: shut its VM down and \

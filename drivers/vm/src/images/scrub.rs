@@ -52,19 +52,19 @@ impl Index {
             .map_err(io::Error::other)
     }
 
-    fn is_sound(&self, digest: Digest) -> bool {
+    fn is_intact(&self, digest: Digest) -> bool {
         self.0.contains_key(digest.0).unwrap_or(false)
     }
 
     /// Records that a chunk is intact. Errors are ignored, because a lost record only means reading the chunk
     /// twice.
-    fn note_sound(&self, digest: Digest) {
+    fn note_intact(&self, digest: Digest) {
         if let Err(error) = self.0.insert(digest.0, &[]) {
             tracing::debug!(%error, "the chunk index did not take a note");
         }
     }
 
-    fn begin_anew(&self) {
+    fn clear(&self) {
         if let Err(error) = self.0.clear() {
             tracing::debug!(%error, "the chunk index was not cleared");
         }
@@ -132,14 +132,15 @@ fn rebuild_base(store: &Store, digest: Digest) -> io::Result<()> {
 pub fn overwrite_differences(intact: &File, damaged: &Path) -> io::Result<()> {
     let damaged = File::options().read(true).write(true).open(damaged)?;
     let size = intact.metadata()?.len();
-    let mut right = vec![0; REPAIR_BLOCK_BYTES];
-    let mut found = vec![0; REPAIR_BLOCK_BYTES];
+    let mut expected = vec![0; REPAIR_BLOCK_BYTES];
+    let mut actual = vec![0; REPAIR_BLOCK_BYTES];
     for offset in (0..size).step_by(REPAIR_BLOCK_BYTES) {
         let bytes =
             usize::try_from(size - offset).map_or(REPAIR_BLOCK_BYTES, |left| left.min(REPAIR_BLOCK_BYTES));
-        intact.read_exact_at(&mut right[..bytes], offset)?;
-        if damaged.read_exact_at(&mut found[..bytes], offset).is_err() || found[..bytes] != right[..bytes] {
-            damaged.write_all_at(&right[..bytes], offset)?;
+        intact.read_exact_at(&mut expected[..bytes], offset)?;
+        let is_readable = damaged.read_exact_at(&mut actual[..bytes], offset).is_ok();
+        if !is_readable || actual[..bytes] != expected[..bytes] {
+            damaged.write_all_at(&expected[..bytes], offset)?;
         }
     }
 
@@ -156,14 +157,14 @@ pub(super) fn pace(piece: &[u8]) {
 fn scrub(store: &Store, index: &Index) -> io::Result<ScrubReport> {
     let mut report = ScrubReport::default();
     for digest in store.chunks()? {
-        if index.is_sound(digest) {
+        if index.is_intact(digest) {
             continue;
         }
 
         report.chunks_checked += 1;
 
         // A chunk that was removed meanwhile needs no check. An unreadable one counts as damaged.
-        let sound = match fs::read(store.chunk_path(digest)).inspect(|bytes| pace(bytes)) {
+        let is_intact = match fs::read(store.chunk_path(digest)).inspect(|bytes| pace(bytes)) {
             Ok(bytes) => digest_of(&bytes) == digest,
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => {
@@ -172,8 +173,8 @@ fn scrub(store: &Store, index: &Index) -> io::Result<ScrubReport> {
             }
         };
 
-        if sound {
-            index.note_sound(digest);
+        if is_intact {
+            index.note_intact(digest);
         } else {
             tracing::warn!(%digest, "a chunk was damaged on disk and has been removed");
             store.shredder.remove(&store.chunk_path(digest))?;
@@ -182,7 +183,7 @@ fn scrub(store: &Store, index: &Index) -> io::Result<ScrubReport> {
     }
 
     demote_damaged(store, &mut report)?;
-    index.begin_anew();
+    index.clear();
     scp_host::file::create_private(&store.dir().join(LAST_SCRUB))?;
     Ok(report)
 }
@@ -196,22 +197,23 @@ fn demote_damaged(store: &Store, report: &mut ScrubReport) -> io::Result<()> {
             continue;
         }
 
-        let was_sound = Store::digest_file(&base, pace).is_ok_and(|digest| digest == content.digest);
-        let base_is_sound = was_sound || rebuild_base(store, content.digest).is_ok();
-        if !was_sound {
-            tracing::warn!(%image, repaired = base_is_sound, "a base file was damaged on disk");
+        let was_intact = Store::digest_file(&base, pace).is_ok_and(|digest| digest == content.digest);
+        let base_is_intact = was_intact || rebuild_base(store, content.digest).is_ok();
+        if !was_intact {
+            tracing::warn!(%image, repaired = base_is_intact, "a base file was damaged on disk");
         }
-        if !base_is_sound {
+        if !base_is_intact {
             store.shredder.remove(&base)?;
         }
 
         let chunks = store.chunks_of(&content)?;
-        let chunks_are_sound = chunks.len() as u64 == content.chunk_count() + 1
+        // The list has one digest more than the content has chunks: the manifest's.
+        let chunks_are_intact = chunks.len() as u64 == content.chunk_count() + 1
             && chunks.iter().all(|digest| !damaged.contains(digest));
-        if !base_is_sound || !chunks_are_sound {
+        if !base_is_intact || !chunks_are_intact {
             store.demote(image)?;
         }
-        if !was_sound || !chunks_are_sound {
+        if !was_intact || !chunks_are_intact {
             report.images_damaged.push(image);
         }
     }

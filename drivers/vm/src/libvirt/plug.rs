@@ -63,7 +63,7 @@ struct Part {
 impl Part {
     fn read(&mut self, element: &BytesStart<'_>) -> Result<(), quick_xml::Error> {
         let value = |name: &str| -> Result<Option<String>, quick_xml::Error> {
-            Ok(element.try_get_attribute(name)?.map(|found| found.value.into_owned()))
+            Ok(element.try_get_attribute(name)?.map(|attribute| attribute.value.into_owned()))
         };
         match element.local_name().as_ref() {
             "target" => self.disk.target = value("dev")?.unwrap_or_default(),
@@ -84,28 +84,30 @@ impl Part {
     }
 }
 
-fn devices(xml: &str) -> Result<Devices, quick_xml::Error> {
+fn parse_devices(xml: &str) -> Result<Devices, quick_xml::Error> {
     let mut reader = Reader::from_str(xml);
-    let mut found = Devices::default();
+    let mut devices = Devices::default();
     let mut part = Part::default();
     loop {
         match reader.read_event()? {
-            Event::Eof => return Ok(found),
+            Event::Eof => return Ok(devices),
             Event::Start(element) if ["disk", "interface"].contains(&element.local_name().as_ref()) => {
                 part = Part::default();
             }
             Event::Start(element) | Event::Empty(element) => part.read(&element)?,
             Event::End(element) => match (element.local_name().as_ref(), std::mem::take(&mut part)) {
                 ("disk", Part { disk, file, .. }) if disk.target == "sdb" => {
-                    found.has_cd_drive = true;
-                    found.cd = file;
+                    devices.has_cd_drive = true;
+                    devices.cd = file;
                 }
                 ("disk", Part { disk, volume, .. }) => {
-                    found.targets.insert(disk.target.clone());
-                    found.volumes.extend(volume.map(|volume| (volume, disk)));
+                    devices.targets.insert(disk.target.clone());
+                    if let Some(volume) = volume {
+                        devices.volumes.insert(volume, disk);
+                    }
                 }
                 ("interface", Part { disk, mac: Some(mac), .. }) if !disk.target.is_empty() => {
-                    found.cards.insert(mac, disk.target);
+                    devices.cards.insert(mac, disk.target);
                 }
                 // A nested XML element has ended, so keep collecting the same device's fields.
                 (_, before) => part = before,
@@ -169,7 +171,7 @@ impl Libvirt {
     async fn devices(&self, doing: &str, order: &EnsureVm) -> Result<Devices, DriverError> {
         let vm = order.vm;
         let xml = self.link.run(doing, move |connect| domain::xml(connect, vm)).await?;
-        devices(&xml).map_err(|error| DriverError::retryable(doing, crate::xml_fault(&error)))
+        parse_devices(&xml).map_err(|error| DriverError::retryable(doing, crate::xml_fault(&error)))
     }
 
     /// Unplugs the devices that the guest should no longer have.
@@ -199,29 +201,34 @@ impl Libvirt {
             self.link.run(doing, move |connect| domain::detach(connect, vm, &device)).await?;
         }
 
-        match surplus(&self.devices(doing, order).await?).is_empty() {
-            true => Ok(()),
-            false => {
-                Err(DriverError::retryable(doing, "the guest has not let go of a disk or network card yet"))
-            }
+        let remaining = surplus(&self.devices(doing, order).await?);
+        if !remaining.is_empty() {
+            return Err(DriverError::retryable(
+                doing,
+                "the guest has not let go of a disk or network card yet",
+            ));
         }
+
+        Ok(())
     }
 
     async fn attach(&self, doing: &str, order: &EnsureVm, device: String) -> Result<(), DriverError> {
         let vm = order.vm;
         let attached = self.link.run(doing, move |connect| domain::attach(connect, vm, &device)).await;
-        attached.map_err(|error| match error.to_string().contains("PCI slots") {
-            true => no_room(doing, order),
-            false => error,
-        })
+        match attached {
+            Err(error) if error.to_string().contains("PCI slots") => Err(no_room(doing, order)),
+            result => result,
+        }
     }
 
     /// Grows a running guest's disk, unless it is already large enough.
     async fn grow(&self, doing: &str, order: &EnsureVm, disk: &Disk, bytes: u64) -> Result<(), DriverError> {
         let vm = order.vm;
         let Disk { target, alias } = disk.clone();
-        let of = target.clone();
-        if self.link.run(doing, move |connect| domain::disk_bytes(connect, vm, &of)).await? >= bytes {
+        let queried = target.clone();
+        let current_bytes =
+            self.link.run(doing, move |connect| domain::disk_bytes(connect, vm, &queried)).await?;
+        if current_bytes >= bytes {
             return Ok(());
         }
 
@@ -271,8 +278,8 @@ mod tests {
         let card = card_device("52:54:00:01:02:03", "p-1", Default::default(), Some(1450));
 
         let local = "<disk type='file'><source file='/x'/><target dev='vda'/></disk>";
-        let found =
-            devices(&format!("<domain><devices>{local}{disk}{card}</devices></domain>")).expect("it is XML");
+        let found = parse_devices(&format!("<domain><devices>{local}{disk}{card}</devices></domain>"))
+            .expect("it is XML");
         let disk = Disk { target: "vdc".into(), alias: "virtio-disk2".into() };
         assert_eq!(found.volumes, BTreeMap::from([(volume, disk)]));
         assert_eq!(found.cards, BTreeMap::from([("52:54:00:01:02:03".into(), "p-1".into())]));

@@ -110,13 +110,13 @@ impl Sender {
         let (destination, mut migrated) = self.start(dir, offer)?;
         let sent = AtomicU64::new(0);
 
-        let (copied, are_copied) = oneshot::channel();
+        let (copied_tx, copied_rx) = oneshot::channel();
         let copy_connections = async {
             let connections = self.connections.tracked(self.order.vm).await;
             if let Err(error) = self.peer.send_connections(&connections).await {
                 tracing::warn!(vm = %self.order.vm, %error, "the guest's tracked connections were not sent");
             }
-            let _ = copied.send(());
+            let _ = copied_tx.send(());
         };
 
         let relays = async {
@@ -126,20 +126,20 @@ impl Sender {
             std::future::pending().await
         };
 
-        let is_sent = async {
+        let completion = async {
             let outcome = tokio::select! {
                 outcome = &mut migrated => outcome.unwrap_or_else(|_| Err("libvirt's client has ended".into())),
-                () = has_arrived(self.order.vm, process, destination) => Ok(()),
+                () = wait_for_arrival(self.order.vm, process, destination) => Ok(()),
             };
             if outcome.is_ok() {
-                let _ = timeout(CONNECTIONS_WITHIN, are_copied).await;
+                let _ = timeout(CONNECTIONS_WITHIN, copied_rx).await;
             }
             outcome
         };
 
         let why = tokio::select! {
-            outcome = is_sent => return outcome,
-            why = stall(&sent, self.order.memory_mib, self.accelerator) => why,
+            outcome = completion => return outcome,
+            why = wait_for_stall(&sent, self.order.memory_mib, self.accelerator) => why,
             () = abort => "it was cancelled",
             never = relays => never,
         };
@@ -203,23 +203,23 @@ fn explain(error: &Error) -> String {
 }
 
 /// Waits until the migration must be abandoned, and returns the reason.
-async fn stall(sent: &AtomicU64, memory_mib: u64, accelerator: Accelerator) -> &'static str {
+async fn wait_for_stall(sent: &AtomicU64, memory_mib: u64, accelerator: Accelerator) -> &'static str {
     let silence_max = match accelerator {
         Accelerator::Kvm => SILENCE_MAX,
         Accelerator::Tcg => SILENCE_MAX + Duration::from_millis(memory_mib * EMULATED_SILENCE_MS_PER_MIB),
     };
 
-    let mut before = 0;
+    let mut last_bytes = 0;
     let mut deadline = Instant::now() + START_WITHIN;
     loop {
         sleep(Duration::from_millis(250)).await;
-        let now = sent.load(Ordering::Relaxed);
-        if now > (memory_mib << 20).saturating_mul(PASSES_MAX) {
+        let sent_bytes = sent.load(Ordering::Relaxed);
+        if sent_bytes > (memory_mib << 20).saturating_mul(PASSES_MAX) {
             return "the guest changes its memory faster than it can be sent";
         }
 
-        if now != before {
-            before = now;
+        if sent_bytes != last_bytes {
+            last_bytes = sent_bytes;
             deadline = Instant::now() + silence_max;
         } else if Instant::now() >= deadline {
             return "the transfer makes no progress";
@@ -242,7 +242,11 @@ fn qemu_process(vm: VmId) -> Option<String> {
 /// libvirt resumes the source only if the destination has failed, or its response was lost with their
 /// connection. So if the source process has exited, and that same connection then shows that the destination
 /// has finished, the source never ran again.
-async fn has_arrived(vm: VmId, process: Option<String>, destination: oneshot::Receiver<Weak<Connection>>) {
+async fn wait_for_arrival(
+    vm: VmId,
+    process: Option<String>,
+    destination: oneshot::Receiver<Weak<Connection>>,
+) {
     if let Ok(destination) = destination.await
         && let Some(process) = process
     {
@@ -289,7 +293,9 @@ fn arrival_xml(xml: &str, epochs: (Epoch, Epoch), own: &Places, offer: &Offer) -
         .collect::<Vec<_>>()
         .join("\n");
     for disk in &offer.disks {
+        // A disk's serial is the first 20 digits of its volume's id.
         let serial = format!("<serial>{}</serial>", &disk.volume.0.simple().to_string()[..20]);
+        // A MiB has 2,048 sectors, and a cylinder has 16 heads of 63 sectors. The bounds are QEMU's.
         let cylinders = (disk.size_mib * 2048 / (16 * 63)).clamp(2, 16_383);
         xml = xml.replace(&serial, &format!("<geometry cyls='{cylinders}' heads='16' secs='63'/>{serial}"));
     }

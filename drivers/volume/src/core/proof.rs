@@ -75,55 +75,69 @@ pub struct Selection {
     pub refused: BTreeSet<NodeId>,
 }
 
+impl Selection {
+    /// Admits some replicas, and supersedes the rest of `considered`.
+    fn admitting(admitted: BTreeSet<NodeId>, considered: &BTreeSet<NodeId>) -> Self {
+        Self { superseded: considered - &admitted, admitted, refused: BTreeSet::new() }
+    }
+}
+
+/// A candidate that has sent its proof.
+#[derive(Clone, Copy)]
+struct Offer {
+    node: NodeId,
+    proof: Proof,
+    expected: Mark,
+}
+
+impl Offer {
+    fn is_valid(&self) -> bool {
+        self.proof.is_valid(self.expected)
+    }
+}
+
 /// Selects the replicas to use. `opening` is what the replicated state knew about their contents; it applies
 /// until the head has admitted its first replica.
 pub fn select(candidates: &BTreeMap<NodeId, Candidate>, me: NodeId, opening: Option<Contents>) -> Selection {
     let has = |presence: Presence| candidates.values().any(|candidate| candidate.presence == presence);
     let offers = || {
         candidates.iter().filter_map(|(node, candidate)| match candidate.presence {
-            Presence::Offered(proof) => Some((*node, proof, candidate.expected)),
+            Presence::Offered(proof) => Some(Offer { node: *node, proof, expected: candidate.expected }),
             Presence::Admitted | Presence::Awaited | Presence::Away => None,
         })
     };
 
-    let offered: BTreeSet<NodeId> = offers().map(|(node, ..)| node).collect();
-    let valid = || offers().filter(|(_, proof, expected)| proof.is_valid(*expected));
-    let admit = |admitted: BTreeSet<NodeId>, of: &BTreeSet<NodeId>| Selection {
-        superseded: of - &admitted,
-        admitted,
-        refused: BTreeSet::new(),
-    };
-
+    let offered: BTreeSet<NodeId> = offers().map(|offer| offer.node).collect();
+    let valid = || offers().filter(Offer::is_valid);
     if opening.is_none() && (has(Presence::Admitted) || valid().next().is_some()) {
-        return admit(valid().map(|(node, ..)| node).collect(), &offered);
+        return Selection::admitting(valid().map(|offer| offer.node).collect(), &offered);
     }
 
-    let eligible = offers().filter(|(_, proof, expected)| proof.is_eligible(*expected));
-    let best = eligible.max_by_key(|(node, proof, expected)| {
-        (proof.trust == Trust::Running, proof.mark, proof.is_valid(*expected), *node == me)
+    // Prefer a daemon that kept running, then the newest data, then a valid proof, then the local replica.
+    let eligible = offers().filter(|offer| offer.proof.is_eligible(offer.expected));
+    let best = eligible.max_by_key(|offer| {
+        (offer.proof.trust == Trust::Running, offer.proof.mark, offer.is_valid(), offer.node == me)
     });
 
     // The local replica is worth a moment's wait: it is read without the network.
     let awaits_own = candidates.get(&me).is_some_and(|own| own.presence == Presence::Awaited);
     let is_certain = opening == Some(Contents::Untouched)
-        || best.is_some_and(|(_, proof, _)| proof.trust == Trust::Running && !awaits_own);
+        || best.is_some_and(|offer| offer.proof.trust == Trust::Running && !awaits_own);
     if opening.is_some() && has(Presence::Awaited) && !is_certain && !scp_mutant::on("peers-not-awaited") {
         return Selection::default();
     }
 
     let has_absent_peer = offered.len() < candidates.len() && !scp_mutant::on("restored-replica-trusted");
-    let best = best.filter(|(_, proof, _)| proof.trust != Trust::Modified || !has_absent_peer);
-    let Some((node, best, expected)) = best else {
+    let best = best.filter(|offer| offer.proof.trust != Trust::Modified || !has_absent_peer);
+    let Some(best) = best else {
         return Selection { refused: offered, ..Selection::default() };
     };
-    if opening == Some(Contents::MayDiffer) || !best.is_valid(expected) {
-        return admit([node].into(), &candidates.keys().copied().collect());
+    if opening == Some(Contents::MayDiffer) || !best.is_valid() {
+        return Selection::admitting([best.node].into(), &candidates.keys().copied().collect());
     }
 
-    admit(
-        valid().filter(|(_, proof, _)| proof.is_valid(best.mark)).map(|(node, ..)| node).collect(),
-        &offered,
-    )
+    let up_to_date = valid().filter(|offer| offer.proof.is_valid(best.proof.mark));
+    Selection::admitting(up_to_date.map(|offer| offer.node).collect(), &offered)
 }
 
 #[cfg(test)]

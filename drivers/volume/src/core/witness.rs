@@ -67,20 +67,21 @@ impl Core {
         let is_in_sync = self.replicas.get(&node).is_some_and(|replica| replica.role == Role::InSync);
         let is_witness = |other: NodeId, replica: &Replica| {
             replica.role == Role::InSync
-                || is_in_sync && replica.evidence.is_witness
+                || (is_in_sync && replica.evidence.is_witness)
                 || self.is_recorded_witness(node, other)
         };
 
-        let mut all: Vec<_> = self
+        let mut witnesses: Vec<_> = self
             .replicas
             .iter()
             .filter(|(other, replica)| **other != node && is_witness(**other, replica))
             .collect();
-        all.sort_by_key(|(_, replica)| replica.role != Role::InSync);
+        witnesses.sort_by_key(|(_, replica)| replica.role != Role::InSync);
 
-        let connected = all.iter().filter(|(_, replica)| replica.is_connected && replica.owed.is_empty());
+        let connected =
+            witnesses.iter().filter(|(_, replica)| replica.is_connected && replica.owed.is_empty());
         let connected: Vec<NodeId> = connected.map(|(node, _)| **node).collect();
-        Witnesses { are_all: connected.len() == all.len(), connected }
+        Witnesses { are_all: connected.len() == witnesses.len(), connected }
     }
 
     fn is_only_in_sync(&self, node: NodeId) -> bool {
@@ -195,7 +196,8 @@ impl Core {
     }
 
     pub(super) fn dismiss_stale_witnesses(&mut self) {
-        let stale = self.replicas.values_mut().filter(|replica| replica.role != Role::InSync);
-        stale.for_each(|replica| replica.evidence.is_witness = false);
+        for replica in self.replicas.values_mut().filter(|replica| replica.role != Role::InSync) {
+            replica.evidence.is_witness = false;
+        }
     }
 }

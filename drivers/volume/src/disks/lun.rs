@@ -64,7 +64,7 @@ pub(super) async fn prepare(lun: &Lun, chap: Option<&Chap>) -> Result<Prepared, 
     require("iscsiadm", "open-iscsi")?;
     let files = || RECORDS.iter().flat_map(|dir| record_files(Path::new(dir), lun)).collect::<Vec<_>>();
     let lacks_record = files().is_empty();
-    let is_new = lacks_record && session(Path::new(CLASSES), lun).is_none();
+    let is_new = lacks_record && find_session(Path::new(CLASSES), lun).is_none();
     let mut prepared = Prepared { is_new, was_attached: unit_of(lun).is_some(), former: Vec::new() };
 
     if lacks_record {
@@ -133,7 +133,7 @@ fn with_chap(record: &str, chap: &Chap) -> String {
 /// Logs in unless there is a session, and returns the LUN's device, with its present size.
 pub(super) async fn connect(lun: Lun) -> Result<PathBuf, String> {
     let classes = Path::new(CLASSES);
-    if session(classes, &lun).is_none() {
+    if find_session(classes, &lun).is_none() {
         let login = iscsiadm(&lun, &["--login"]).await;
         login.map_err(|why| {
             format!(
@@ -143,7 +143,8 @@ pub(super) async fn connect(lun: Lun) -> Result<PathBuf, String> {
         })?;
     }
 
-    let session = session(classes, &lun).ok_or_else(|| format!("the kernel has no session with {lun}"))?;
+    let session =
+        find_session(classes, &lun).ok_or_else(|| format!("the kernel has no session with {lun}"))?;
     let host = session.parent().map(name).unwrap_or_default();
     write_attribute(classes.join("scsi_host").join(host).join("scan"), format!("- - {}", lun.number)).await?;
 
@@ -173,7 +174,7 @@ pub(super) async fn disconnect(login: &Login, others: &[Login]) {
     let is_other_disk =
         |unit: PathBuf| unit_number(&unit) != Some(lun.number) && block_device(&unit).is_some();
     let has_other_disk =
-        session(Path::new(CLASSES), lun).is_some_and(|session| units(&session).any(is_other_disk));
+        find_session(Path::new(CLASSES), lun).is_some_and(|session| units(&session).any(is_other_disk));
     if !has_other_disk && !others.iter().any(|other| other.is_same_session(lun)) {
         log_out(lun).await;
     }
@@ -189,7 +190,7 @@ async fn detach(lun: &Lun) {
 }
 
 fn unit_of(lun: &Lun) -> Option<PathBuf> {
-    units(&session(Path::new(CLASSES), lun)?).find(|unit| unit_number(unit) == Some(lun.number))
+    units(&find_session(Path::new(CLASSES), lun)?).find(|unit| unit_number(unit) == Some(lun.number))
 }
 
 impl Login {
@@ -213,7 +214,7 @@ async fn write_attribute(path: PathBuf, value: String) -> Result<(), String> {
 }
 
 /// The directory `hostH/sessionS` of the session with the LUN's target at its portal.
-fn session(classes: &Path, lun: &Lun) -> Option<PathBuf> {
+fn find_session(classes: &Path, lun: &Lun) -> Option<PathBuf> {
     let read = |path: PathBuf| Some(fs::read_to_string(path).ok()?.trim().to_owned());
     entries(&classes.join("iscsi_session")).find_map(|session| {
         let number = name(&session).strip_prefix("session")?.to_owned();

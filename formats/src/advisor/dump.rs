@@ -46,6 +46,7 @@ static POSTGRES: LazyLock<Regex> = LazyLock::new(|| {
 });
 /// Matches syntax that is typical of MySQL, but is not enough to identify the engine.
 static MYSQL_SYNTAX: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)`|/\*!|^\s*(?:#|DELIMITER\b)"));
+/// Matches the start of an `INSERT` or `COPY`. Groups: 1 the keyword `COPY`, 2 the table, 3 the list of columns.
 static ROWS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
         r"(?i)^\s*(?:(?:INSERT|REPLACE)\s+(?:IGNORE\s+)?INTO|(COPY))\s+([^\s(]+)\s*(?:\(([^)]*)\))?\s*(?:VALUES?|FROM\s+stdin)",
@@ -87,8 +88,15 @@ impl<R: Read> Read for Lines<R> {
 struct Scanner<'a> {
     script: Script<'a>,
     dump: Dump,
-    /// By table: the position of its password column, and how many of its rows were checked.
-    accounts: BTreeMap<String, (Option<usize>, usize)>,
+    /// The state of the search for default accounts, by table.
+    accounts: BTreeMap<String, Accounts>,
+}
+
+#[derive(Default, Clone, Copy)]
+struct Accounts {
+    /// The position of the password column in the table's definition.
+    password_position: Option<usize>,
+    checked_rows: usize,
 }
 
 /// Marks that the rows of a `COPY` follow.
@@ -162,7 +170,9 @@ impl Excerpt {
                     let body = &token[tag.len()..];
                     excerpt.push(Kind::Blank, b" ");
                     let inner = tolerant_tokens(body.strip_suffix(tag).unwrap_or(body), syntax);
-                    inner.for_each(|(kind, token)| excerpt.push(kind, token));
+                    for (kind, token) in inner {
+                        excerpt.push(kind, token);
+                    }
                     excerpt.push(Kind::Blank, b" ");
                 }
                 _ => excerpt.push(kind, token),
@@ -224,19 +234,19 @@ impl Scanner<'_> {
     }
 
     fn recognise(&mut self, text: &str, first_line: usize) {
-        let found =
+        let detect =
             |engine, sign: &Regex| Some((engine, first_line + line_at(text, sign.find(text)?.start())));
 
         if self.dump.engine.is_some() {
             return;
         }
 
-        self.dump.engine = found(Engine::Mysql, &MYSQL).or_else(|| found(Engine::Postgres, &POSTGRES));
+        self.dump.engine = detect(Engine::Mysql, &MYSQL).or_else(|| detect(Engine::Postgres, &POSTGRES));
         match self.dump.engine {
             Some((Engine::Mysql, _)) => self.script.syntax = Syntax::of(dump::Engine::MariaDb),
             Some((Engine::Postgres, _)) => {
-                (self.script.syntax, self.script.delimiter) =
-                    (Syntax::of(dump::Engine::Postgres), b";".into());
+                self.script.syntax = Syntax::of(dump::Engine::Postgres);
+                self.script.delimiter = b";".into();
             }
             None => {}
         }
@@ -273,7 +283,7 @@ impl Scanner<'_> {
             if self.accounts.len() < TABLES_MAX {
                 let position =
                     tables::password_position(table.columns.iter().map(|column| column.name.as_str()));
-                self.accounts.insert(table.name, (position, 0));
+                self.accounts.insert(table.name, Accounts { password_position: position, checked_rows: 0 });
             }
         }
 
@@ -287,18 +297,23 @@ impl Scanner<'_> {
         place: impl Fn(usize) -> SourceLine,
     ) -> Option<CopiedRows> {
         let table = tables::plain_name(&rows[2]);
-        let (defined, checked) = self.accounts.get(&table).copied().unwrap_or_default();
-        let position = match rows.get(3) {
-            _ if checked >= ROWS_MAX => None,
-            Some(columns) => tables::password_position(columns.as_str().split(',')),
-            None => defined,
+        let accounts = self.accounts.get(&table).copied().unwrap_or_default();
+        let position = if accounts.checked_rows >= ROWS_MAX {
+            None
+        } else if let Some(columns) = rows.get(3) {
+            tables::password_position(columns.as_str().split(','))
+        } else {
+            accounts.password_position
         };
 
-        if rows.get(1).is_some() {
+        let is_copy = rows.get(1).is_some();
+        if is_copy {
             return Some(CopiedRows { table, password_position: position });
         }
         let Some(position) = position else {
-            self.count_rows(&table, ROWS_MAX * usize::from(defined.is_none()));
+            // A table that is defined without a password column needs no further checks.
+            let skipped_rows = if accounts.password_position.is_none() { ROWS_MAX } else { 0 };
+            self.count_rows(&table, skipped_rows);
             return None;
         };
 
@@ -316,7 +331,7 @@ impl Scanner<'_> {
 
     fn count_rows(&mut self, table: &str, rows: usize) {
         if self.accounts.len() < TABLES_MAX || self.accounts.contains_key(table) {
-            let checked = &mut self.accounts.entry(table.to_owned()).or_default().1;
+            let checked = &mut self.accounts.entry(table.to_owned()).or_default().checked_rows;
             *checked = checked.saturating_add(rows);
         }
     }
@@ -338,7 +353,8 @@ impl Scanner<'_> {
             let value = row.trim_ascii_end().split(|byte| *byte == b'\t').nth(at).unwrap_or_default();
             let place = SourceLine { file: self.dump.name.clone(), line };
             self.check_password(&rows.table, &String::from_utf8_lossy(value), || place);
-            let checks_more = self.accounts.get(&rows.table).is_some_and(|(_, checked)| *checked < ROWS_MAX);
+            let checks_more =
+                self.accounts.get(&rows.table).is_some_and(|accounts| accounts.checked_rows < ROWS_MAX);
             if !checks_more {
                 position = None;
             }

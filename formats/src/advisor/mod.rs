@@ -176,20 +176,28 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
     let database = engines.conclude(&scope, input, &mut settings, &mut findings);
 
     if verdict::is_persistent(input, &settings, &findings) {
-        // Drop the shared directories, because configuring any would make the application disposable instead
-        // of persistent. List those outside the package as `writable` instead, or they would be read-only.
-        let outside =
-            settings.shared.take().into_iter().flatten().filter(|directory| directory.path.starts_with('/'));
-        if settings.runtime != Some(Runtime::Oci.into()) {
-            let outside: Vec<String> = outside.map(|directory| directory.path).collect();
-            if settings.writable.is_none() && !outside.is_empty() {
-                settings.writable = Some(outside);
-            }
-        }
+        drop_shared_directories(&mut settings);
     } else {
-        std::mem::take(&mut findings.unless_persistent).into_iter().for_each(|finding| findings.add(finding));
+        for finding in std::mem::take(&mut findings.unless_persistent) {
+            findings.add(finding);
+        }
     }
     Ok(verdict::conclude(input, runtime, database, settings, findings))
+}
+
+/// Drops the shared directories, because configuring any would make the application disposable instead of
+/// persistent. Lists those outside the package as `writable` instead, or they would be read-only.
+fn drop_shared_directories(settings: &mut Settings) {
+    let shared = settings.shared.take().unwrap_or_default();
+    if settings.runtime == Some(Runtime::Oci.into()) {
+        return;
+    }
+
+    let paths = shared.into_iter().map(|directory| directory.path);
+    let outside: Vec<String> = paths.filter(|path| path.starts_with('/')).collect();
+    if settings.writable.is_none() && !outside.is_empty() {
+        settings.writable = Some(outside);
+    }
 }
 
 /// The syntax of a source file; `None` if the file does not run on the server.
@@ -201,33 +209,39 @@ fn server_syntax(file: &str, runtime: Option<Runtime>) -> Option<Syntax> {
             || file.contains(".min.")
             || file.ends_with(".d.ts")
     };
-    Syntax::of(file)
-        .filter(|syntax| !(is_in(&TRANSLATIONS) || (*syntax == Syntax::JavaScript && is_for_browsers())))
+
+    let syntax = Syntax::of(file)?;
+    if is_in(&TRANSLATIONS) || (syntax == Syntax::JavaScript && is_for_browsers()) {
+        return None;
+    }
+    Some(syntax)
 }
 
 /// Detects the runtime. A package that a push would refuse is still analysed, in the language of most of its
 /// files.
 fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings) -> Result<Detection> {
     let count = |extension: &str| index.own_with_extension(&[extension]).len();
-    let main = LANGUAGES
+    let main_language = LANGUAGES
         .into_iter()
         .filter(|&(extension, ..)| count(extension) > 0)
         .max_by_key(|&(extension, ..)| count(extension));
-    if matches!(main, Some((_, _, Some(Runtime::Ruby)))) {
+    if matches!(main_language, Some((_, _, Some(Runtime::Ruby)))) {
         findings.note_unknown(texts::what_code_needs_risks_in().period());
     }
 
-    let may_be_static =
-        || main.is_none_or(|(extension, _, runtime)| runtime.is_some() || count(extension) < count("html"));
+    let may_be_static = || {
+        main_language
+            .is_none_or(|(extension, _, runtime)| runtime.is_some() || count(extension) < count("html"))
+    };
     let refusal = match detect(input.files, input.stated) {
-        Ok(found) if found.settings.runtime != Some(Runtime::Static.into()) => return Ok(found),
+        Ok(detection) if detection.settings.runtime != Some(Runtime::Static.into()) => return Ok(detection),
         // Accept the detection as a static site, unless the HTML pages merely accompany code in a language that has no runtime.
-        Ok(found) if may_be_static() => return Ok(found),
+        Ok(detection) if may_be_static() => return Ok(detection),
         Ok(_) => None,
         Err(error) => Some(error),
     };
 
-    let runtime = match main {
+    let runtime = match main_language {
         Some((extension, language, None)) => {
             let place = SourceLine::file(index.own_with_extension(&[extension])[0]);
             let message = texts::application_written_in_for_which(&language);

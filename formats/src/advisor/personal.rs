@@ -82,25 +82,28 @@ const OTHERS: &str = "is has use show hide send allow enable enabled notify sent
 
 /// Splits a name such as `userEmail2` or `Data de Nascimento` into words, without accents.
 pub(super) fn words(name: &str) -> Vec<String> {
-    const ACCENTED: &str = "áàâãäéèêíìóòôõúùüçñάέήίϊΐόύϋώς";
-    const PLAIN: &str = "aaaaaeeeiioooouuucnαεηιιιουυωσ";
+    const COMBINING_ACCENTS: std::ops::RangeInclusive<char> = '\u{300}'..='\u{36f}';
 
     let mut spaced = String::new();
     let mut was_lower = false;
-    for letter in name.chars().filter(|c| !('\u{300}'..='\u{36f}').contains(c)) {
+    for letter in name.chars().filter(|c| !COMBINING_ACCENTS.contains(c)) {
         if letter.is_uppercase() && was_lower {
             spaced.push(' ');
         }
         was_lower = letter.is_lowercase();
-        let plain = |c: char| {
-            let mut pairs = ACCENTED.chars().zip(PLAIN.chars());
-            pairs.find(|(accented, _)| *accented == c).map_or(c, |(_, plain)| plain)
-        };
-        spaced.extend(letter.to_lowercase().map(plain));
+        spaced.extend(letter.to_lowercase().map(without_accent));
     }
 
     let words = spaced.split(|c: char| !c.is_alphabetic());
     words.filter(|word| !["", "de", "do", "da", "of"].contains(word)).map(str::to_owned).collect()
+}
+
+fn without_accent(letter: char) -> char {
+    const ACCENTED: &str = "áàâãäéèêíìóòôõúùüçñάέήίϊΐόύϋώς";
+    const PLAIN: &str = "aaaaaeeeiioooouuucnαεηιιιουυωσ";
+
+    let mut pairs = ACCENTED.chars().zip(PLAIN.chars());
+    pairs.find(|(accented, _)| *accented == letter).map_or(letter, |(_, plain)| plain)
 }
 
 pub(super) fn is_name(column: &str) -> bool {
@@ -112,10 +115,12 @@ pub(super) fn category(column: &str) -> Option<Category> {
         std::sync::LazyLock::new(|| CATEGORIES.iter().map(|(_, terms)| words(terms)).collect());
 
     let words = words(column);
+    // A term may span up to three consecutive words, as in `first_name`.
     let runs: Vec<String> =
         (1..=3).flat_map(|length| words.windows(length).map(<[String]>::concat)).collect();
     let position = TERMS.iter().position(|terms| runs.iter().any(|run| terms.contains(run)))?;
     let category = CATEGORIES[position].0;
+
     let is_other = |word: &String| match &**word {
         "date" | "at" if category == Category::BirthOrOrigin => false,
         "type" | "status" | "has" if category == Category::Special => false,

@@ -51,16 +51,18 @@ impl FoundPackage {
     /// The package's file name, transliterated to Latin letters without accents.
     pub fn latin_name(&self) -> Option<Name> {
         let file = self.package.file_name()?.to_string_lossy().to_lowercase();
-        let latin = |letter: char| {
-            let mut rules = LETTERS.split_whitespace().filter_map(|rule| rule.split_once('='));
-            match rules.find(|(from, _)| from.contains(letter)) {
-                Some((_, to)) => to.to_owned(),
-                None => letter.to_string(),
-            }
-        };
-        crate::prepare::archive_name(
-            &file.replace("ου", "ou").replace("ού", "ou").chars().map(latin).collect::<String>(),
-        )
+        // This Greek digraph does not follow from its single letters.
+        let file = file.replace("ου", "ou").replace("ού", "ou");
+        let latin: String = file.chars().map(transliterate).collect();
+        crate::prepare::archive_name(&latin)
+    }
+}
+
+fn transliterate(letter: char) -> String {
+    let mut rules = LETTERS.split_whitespace().filter_map(|rule| rule.split_once('='));
+    match rules.find(|(from, _)| from.contains(letter)) {
+        Some((_, to)) => to.to_owned(),
+        None => letter.to_string(),
     }
 }
 
@@ -82,28 +84,34 @@ pub fn list_folder(folder: &Path) -> Result<Folder> {
     });
     names.sort();
 
-    let stem = |name: &str, ends: &[&str]| {
-        ends.iter().find_map(|end| Some(name.to_lowercase().strip_suffix(end)?.to_owned()))
-    };
-
     let mut members = Vec::new();
     let mut is_application = false;
     for name in names.iter().filter(|name| stem(name, &DUMPS).is_none()) {
         let package = folder.join(name);
-        let own = if package.is_dir() { Some(name.to_lowercase()) } else { stem(name, &ARCHIVES) };
-        let is_document = stem(name, &DOCUMENTS).is_some()
-            || (name.ends_with(".txt") && name != "requirements.txt")
-            || ((name.ends_with(".html") || name.ends_with(".json"))
-                && !["index.html", "package.json", "composer.json", "index.json"].contains(&&**name));
-        is_application |= PARTS.contains(&&**name) || (own.is_none() && !is_document);
+        let package_stem = if package.is_dir() { Some(name.to_lowercase()) } else { stem(name, &ARCHIVES) };
+        is_application |= PARTS.contains(&&**name) || (package_stem.is_none() && !is_document(name));
 
-        if own.is_some() {
-            let dump = names.iter().find(|other| stem(other, &DUMPS) == own).map(|dump| folder.join(dump));
+        if package_stem.is_some() {
+            let dump =
+                names.iter().find(|other| stem(other, &DUMPS) == package_stem).map(|dump| folder.join(dump));
             members.push(FoundPackage { package, dump });
         }
     }
 
     Ok(Folder { is_collection: !is_application && members.len() > 1, members })
+}
+
+/// The name in lower case and without its ending, if that is one of `endings`.
+fn stem(name: &str, endings: &[&str]) -> Option<String> {
+    endings.iter().find_map(|ending| Some(name.to_lowercase().strip_suffix(ending)?.to_owned()))
+}
+
+/// Whether a file may accompany a collection of packages, rather than being part of an application.
+fn is_document(name: &str) -> bool {
+    stem(name, &DOCUMENTS).is_some()
+        || (name.ends_with(".txt") && name != "requirements.txt")
+        || ((name.ends_with(".html") || name.ends_with(".json"))
+            && !["index.html", "package.json", "composer.json", "index.json"].contains(&name))
 }
 
 #[derive(Debug, Clone, Serialize)]

@@ -28,6 +28,7 @@ static CREATE: LazyLock<Regex> = LazyLock::new(|| {
         r"(?i)CREATE\s+(?:UNLOGGED\s+|OR\s+REPLACE\s+)?TABLE\s+(?:IF\s+NOT\s+EXISTS\s+)?([^(;]{1,200}?)\s*\(",
     )
 });
+/// Matches a Python class, or a field of a model. Groups: 1 the class, 2 the field, 3 Django's type of the field.
 static MODEL: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
         r"(?m)^class\s+(\w+)|^ +(\w+)\s*(?::[^=\n]+)?=\s*(?:models\.(\w+)Field|(?:\w+\.)?(?:Column|mapped_column))\(",
@@ -86,30 +87,28 @@ pub(super) fn plain_name(text: &str) -> String {
 }
 
 pub(super) fn definitions(sql: &str) -> Vec<Table> {
-    let table = |create: regex::Captures<'_>| {
+    let mut tables = Vec::new();
+    for create in CREATE.captures_iter(sql) {
         let head = create.get_match();
-        let column = |(offset, item): (usize, &str)| {
-            let (name, rest) = match item.strip_prefix(['`', '"', '[']) {
-                Some(quoted) => quoted.split_once(['`', '"', ']'])?,
-                None => item
-                    .split_once(char::is_whitespace)
-                    .filter(|(first, _)| !CONSTRAINTS.contains(&&*first.to_lowercase()))?,
-            };
-            let rest = rest.trim_start().to_lowercase();
-            let is_flag = ["bool", "tinyint", "smallint", "bit"].iter().any(|flag| rest.starts_with(flag));
+        let (list, _) = items(&sql[head.end()..]);
+        let columns = list.into_iter().filter_map(|(offset, item)| parse_column(item, head.end() + offset));
+        tables.push(Table { name: plain_name(&create[1]), offset: head.start(), columns: columns.collect() });
+    }
+    tables
+}
 
-            Some(Column {
-                name: name.chars().take(NAME_CHARS_MAX).collect(),
-                offset: head.end() + offset,
-                is_flag,
-            })
-        };
-
-        let (definitions, _) = items(&sql[head.end()..]);
-        let columns = definitions.into_iter().filter_map(column).collect();
-        Table { name: plain_name(&create[1]), offset: head.start(), columns }
+/// Parses an item of a table's definition. Returns `None` for a constraint.
+fn parse_column(item: &str, offset: usize) -> Option<Column> {
+    let (name, rest) = match item.strip_prefix(['`', '"', '[']) {
+        Some(quoted) => quoted.split_once(['`', '"', ']'])?,
+        None => item
+            .split_once(char::is_whitespace)
+            .filter(|(first, _)| !CONSTRAINTS.contains(&&*first.to_lowercase()))?,
     };
-    CREATE.captures_iter(sql).map(table).collect()
+
+    let rest = rest.trim_start().to_lowercase();
+    let is_flag = ["bool", "tinyint", "smallint", "bit"].iter().any(|flag| rest.starts_with(flag));
+    Some(Column { name: name.chars().take(NAME_CHARS_MAX).collect(), offset, is_flag })
 }
 
 impl Table {
@@ -119,24 +118,31 @@ impl Table {
         let counts = |(column, category): &(&Column, &Option<Category>)| {
             !column.is_flag || **category == Some(Category::Special)
         };
-        let all = || self.columns.iter().zip(&categories).filter(counts);
+        let relevant = || self.columns.iter().zip(&categories).filter(counts);
         // A postal address alone does not count as personal data, because it is just as often that of a
         // building.
-        all().find(|(_, category)| category.is_some_and(|category| category != Category::PostalAddress))?;
+        let has_personal_data = relevant()
+            .any(|(_, category)| category.is_some_and(|category| category != Category::PostalAddress));
+        if !has_personal_data {
+            return None;
+        }
 
-        let found: Vec<(&Column, Category)> = all()
+        let personal_columns: Vec<(&Column, Category)> = relevant()
             .filter_map(|(column, category)| {
                 Some((column, category.or(personal::is_name(&column.name).then_some(Category::Name))?))
             })
             .collect();
 
-        let list: Vec<Text> = found.iter().map(|(column, category)| category.label(&column.name)).collect();
+        let list: Vec<Text> =
+            personal_columns.iter().map(|(column, category)| category.label(&column.name)).collect();
         let message = texts::table_may_hold_personal_data(&self.name, &Text::list(&list));
-        let observation = match found.iter().any(|(_, category)| *category == Category::Special) {
-            true => Observation::warning(Subject::PersonalData, message, texts::article_9_gdpr_may_apply()),
-            false => Observation::note(Subject::PersonalData, message),
+        let has_special = personal_columns.iter().any(|(_, category)| *category == Category::Special);
+        let observation = if has_special {
+            Observation::warning(Subject::PersonalData, message, texts::article_9_gdpr_may_apply())
+        } else {
+            Observation::note(Subject::PersonalData, message)
         };
-        let (first_column, _) = found.first()?;
+        let (first_column, _) = personal_columns.first()?;
         Some((first_column.offset, observation))
     }
 }
@@ -149,19 +155,7 @@ pub(super) fn password_position<'a>(mut columns: impl Iterator<Item = &'a str>) 
 pub(super) fn visit(source: &Source<'_>, findings: &mut Findings) {
     let mut tables = Vec::new();
     if source.syntax == Syntax::Python && source.file.contains("model") {
-        for found in MODEL.captures_iter(&source.code) {
-            let offset = found.get_match().start();
-            match (found.get(1), tables.last_mut()) {
-                (Some(class), _) => {
-                    tables.push(Table { name: class.as_str().to_owned(), offset, columns: Vec::new() })
-                }
-                (None, Some(table)) => {
-                    let is_flag = found.get(3).is_some_and(|kind| kind.as_str() == "Boolean");
-                    table.columns.push(Column { name: found[2].to_owned(), offset, is_flag });
-                }
-                (None, None) => {}
-            }
-        }
+        tables = parse_models(&source.code);
     }
 
     if source.text.contains("TABLE") || source.text.contains("create table") {
@@ -172,4 +166,19 @@ pub(super) fn visit(source: &Source<'_>, findings: &mut Findings) {
     for (offset, observation) in tables.iter().filter_map(Table::personal_data) {
         findings.add(observation.at(SourceLine::of(source, offset)));
     }
+}
+
+/// Reads each Python class as a table, whose columns are its model fields.
+fn parse_models(code: &str) -> Vec<Table> {
+    let mut tables = Vec::new();
+    for captures in MODEL.captures_iter(code) {
+        let offset = captures.get_match().start();
+        if let Some(class) = captures.get(1) {
+            tables.push(Table { name: class.as_str().to_owned(), offset, columns: Vec::new() });
+        } else if let Some(table) = tables.last_mut() {
+            let is_flag = captures.get(3).is_some_and(|kind| kind.as_str() == "Boolean");
+            table.columns.push(Column { name: captures[2].to_owned(), offset, is_flag });
+        }
+    }
+    tables
 }

@@ -1,5 +1,7 @@
 //! Derives the migration path, effort, risk and capacity from the findings.
 
+use std::collections::BTreeSet;
+
 use scp_model::{
     Text,
     app::{DATABASE_MEMORY_MIB, Runtime},
@@ -49,10 +51,12 @@ pub(super) fn conclude(
     mut findings: Findings,
 ) -> Analysis {
     add_unknowns(input, database.as_ref(), &settings, &mut findings);
-    let mut all = findings.all;
-    all.sort_by_key(|finding| (finding.severity, std::cmp::Reverse(finding.requires), finding.subject));
+    let mut observations = findings.all;
+    observations
+        .sort_by_key(|finding| (finding.severity, std::cmp::Reverse(finding.requires), finding.subject));
 
-    let path = match all.iter().map(|finding| finding.requires).max().unwrap_or(MigrationPath::Paas) {
+    let required = observations.iter().map(|finding| finding.requires).max();
+    let path = match required.unwrap_or(MigrationPath::Paas) {
         MigrationPath::IaasDbaas if database.is_none() => MigrationPath::Iaas,
         path => path,
     };
@@ -63,10 +67,10 @@ pub(super) fn conclude(
         reasons: Vec::new(),
         runtime,
         database,
-        effort: effort(path, &all),
+        effort: effort(path, &observations),
         risk: Level::Low,
         capacity: Capacity::default(),
-        findings: all,
+        findings: observations,
         unknown: findings.unknown.into_iter().collect(),
         settings,
         packages: findings.packages,
@@ -146,8 +150,8 @@ fn reasons(analysis: &Analysis) -> Vec<Text> {
 fn effort(path: MigrationPath, findings: &[Observation]) -> Level {
     let warnings =
         findings.iter().filter(|finding| finding.severity == Severity::Warning && !finding.is_suspected);
-    let has_many =
-        warnings.map(|finding| finding.subject).collect::<std::collections::BTreeSet<_>>().len() >= 3;
+    let subjects: BTreeSet<Subject> = warnings.map(|finding| finding.subject).collect();
+    let has_many = subjects.len() >= 3;
     match (path, has_many) {
         (MigrationPath::Paas, false) => Level::Low,
         (MigrationPath::Paas, true) | (MigrationPath::IaasDbaas, false) => Level::Medium,
@@ -205,33 +209,37 @@ fn database_storage_mib(input: &Input<'_>) -> u64 {
     (bytes.div_ceil(1 << 30) << 10).max(DATABASE_STORAGE_MIB)
 }
 
+impl Capacity {
+    /// Adds `count` units of the given size.
+    fn add_units(&mut self, count: u64, vcpus: u64, memory_mib: u64, storage_mib: u64) {
+        self.vcpus += count.saturating_mul(vcpus);
+        self.memory_mib += count.saturating_mul(memory_mib);
+        self.storage_mib += count.saturating_mul(storage_mib);
+    }
+}
+
 fn capacity(analysis: &Analysis, input: &Input<'_>) -> Capacity {
     let settings = &analysis.settings;
     let mut total = Capacity::default();
     let mut parts = Vec::new();
-    let mut add = |count: u64, vcpus: u64, memory_mib: u64, storage_mib: u64| {
-        total.vcpus += count.saturating_mul(vcpus);
-        total.memory_mib += count.saturating_mul(memory_mib);
-        total.storage_mib += count.saturating_mul(storage_mib);
-    };
 
     if analysis.path == MigrationPath::Paas {
         let is_persistent = pushes_persistent(input, settings);
         let default = if is_persistent { 1 } else { INSTANCES };
         let count = settings.instances.map_or(default, |instances| instances.max.into());
         let memory = settings.memory_mib.unwrap_or(INSTANCE_MEMORY_MIB);
-        add(count, settings.vcpus.unwrap_or(1), memory, input.size_bytes.div_ceil(1 << 20));
+        total.add_units(count, settings.vcpus.unwrap_or(1), memory, input.size_bytes.div_ceil(1 << 20));
         parts.push(format!("instances: {count} × {}, each with the package", size(memory)));
 
         if is_persistent || settings.shared.as_ref().is_some_and(|shared| !shared.is_empty()) {
             let share = settings.share_size_mib.unwrap_or(SHARE_MIB);
-            add(VOLUME_REPLICAS, 0, 0, share);
+            total.add_units(VOLUME_REPLICAS, 0, 0, share);
             parts.push(format!("shared files: {VOLUME_REPLICAS} replicas of {}", size(share)));
         }
     } else {
         let count = analysis.vm_count();
         let disk = analysis.vm_disk_mib();
-        add(count, 1, VM_MEMORY_MIB, VOLUME_REPLICAS * disk);
+        total.add_units(count, 1, VM_MEMORY_MIB, VOLUME_REPLICAS * disk);
         parts.push(format!(
             "VMs: {count} × {}, each with {VOLUME_REPLICAS} replicas of {}",
             size(VM_MEMORY_MIB),
@@ -242,7 +250,7 @@ fn capacity(analysis: &Analysis, input: &Input<'_>) -> Capacity {
     let is_managed = |need: &DatabaseNeed| need.engine.is_some() || need.product == DatabaseNeed::UNKNOWN;
     if analysis.database.as_ref().is_some_and(is_managed) && analysis.path != MigrationPath::Iaas {
         let storage = analysis.database_storage_mib;
-        add(DATABASE_MEMBERS, 1, DATABASE_MEMORY_MIB, storage);
+        total.add_units(DATABASE_MEMBERS, 1, DATABASE_MEMORY_MIB, storage);
         let source = if storage > DATABASE_STORAGE_MIB { ", three times the dump" } else { "" };
         parts.push(format!(
             "database: {DATABASE_MEMBERS} × {}, each with {}{source}",

@@ -53,9 +53,9 @@ pub(super) fn inspect(
     }
 
     match runtime {
-        Runtime::Php => php(scope, &detection.php, settings, findings),
-        Runtime::Python => python(scope, findings),
-        Runtime::Java => java(scope, findings),
+        Runtime::Php => inspect_php(scope, &detection.php, settings, findings),
+        Runtime::Python => inspect_python(scope, findings),
+        Runtime::Java => inspect_java(scope, findings),
         Runtime::Oci => findings.note_unknown(texts::what_inside_image_layers_not().period()),
         Runtime::Static | Runtime::Node | Runtime::Ruby => {}
     }
@@ -119,7 +119,7 @@ fn select_version(
     findings.add(observation.at(scope.place_of(&required.file, &required.constraint)));
 }
 
-fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &mut Findings) {
+fn inspect_php(scope: &Scope<'_>, versions: &Versions, settings: &mut Settings, findings: &mut Findings) {
     if scope.index.has("composer.json")
         && serde_json::from_str::<Value>(&scope.index.text("composer.json")).is_err()
     {
@@ -131,16 +131,16 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
         findings.add(warning.at(SourceLine::file("composer.json")));
     }
 
-    if found.need == Need::Php74 {
+    if versions.need == Need::Php74 {
         settings.runtime = "php7.4".parse().ok();
     }
 
     let is_old = settings.runtime.as_ref().is_some_and(|choice| choice.to_string() == "php7.4");
-    if found.need == Need::Older {
+    if versions.need == Need::Older {
         findings.note_unknown(texts::where_to_get_php_old().period());
     }
 
-    for construct in &found.constructs {
+    for construct in &versions.constructs {
         // Omit the class's name, so that all old-style constructors merge into one finding.
         let message = if construct.is_constructor {
             texts::php_8_does_not_call()
@@ -148,11 +148,11 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
             construct.description.clone()
         };
 
-        let observation = match (construct.removed_in, found.need) {
+        let observation = match (construct.removed_in, versions.need) {
             (7, Need::Older) => {
                 Observation::needs_vm(Subject::Runtime, message, texts::replace_analyse_package_again_paas())
             }
-            (8, _) if is_old || found.need == Need::Older => Observation::note(Subject::Runtime, message),
+            (8, _) if is_old || versions.need == Need::Older => Observation::note(Subject::Runtime, message),
             _ => Observation::warning(Subject::Runtime, message, texts::rest_code_suggests_unused_check())
                 .suspected(),
         };
@@ -160,7 +160,7 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
     }
 
     if is_old {
-        let first = found.constructs.iter().find(|construct| construct.removed_in == 8);
+        let first = versions.constructs.iter().find(|construct| construct.removed_in == 8);
         let warning = Observation::warning(
             Subject::Runtime,
             texts::application_needs_php_7_4(),
@@ -175,19 +175,9 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
     }
 }
 
-fn python(scope: &Scope<'_>, findings: &mut Findings) {
+fn inspect_python(scope: &Scope<'_>, findings: &mut Findings) {
     let files = scope.index.own_with_extension(&["py"]);
-    let old_syntax = |file: &&str| {
-        let text = Some(scope.index.text(file)).filter(|text| PYTHON_2.is_match(text))?;
-        let source = super::Source::new(file, super::Syntax::Python, text);
-        // An indented import is probably conditional, with a fallback.
-        let is_certain = |found: &regex::Match<'_>| {
-            found.as_str().starts_with("import") || !found.as_str().contains("import")
-        };
-        PYTHON_2.find_iter(&source.code).find(is_certain).map(|found| SourceLine::of(&source, found.start()))
-    };
-
-    for place in files.iter().filter_map(old_syntax) {
+    for place in files.iter().filter_map(|file| find_python_2(scope, file)) {
         let is_optional = scope.is_optional(&place.file);
         let advice = texts::port_to_python_3_analyse();
         let blocker =
@@ -196,7 +186,22 @@ fn python(scope: &Scope<'_>, findings: &mut Findings) {
     }
 }
 
-fn java(scope: &Scope<'_>, findings: &mut Findings) {
+/// Finds the first line of a file that only Python 2 can run.
+fn find_python_2(scope: &Scope<'_>, file: &str) -> Option<SourceLine> {
+    let text = scope.index.text(file);
+    if !PYTHON_2.is_match(&text) {
+        return None;
+    }
+
+    let source = super::Source::new(file, super::Syntax::Python, text);
+    // An indented import is probably conditional, with a fallback.
+    let is_certain =
+        |sign: &regex::Match<'_>| sign.as_str().starts_with("import") || !sign.as_str().contains("import");
+    let offset = PYTHON_2.find_iter(&source.code).find(is_certain)?.start();
+    Some(SourceLine::of(&source, offset))
+}
+
+fn inspect_java(scope: &Scope<'_>, findings: &mut Findings) {
     for (name, feature) in APPLICATION_SERVERS {
         if let Some(file) = scope.index.own_named(name).first() {
             let message = texts::application_uses_which_tomcat_lacks(&feature);

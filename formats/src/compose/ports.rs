@@ -40,17 +40,9 @@ pub(super) fn read(node: Option<Node>, report: &mut Report) -> Vec<Port> {
     let mut ports = Vec::new();
     for item in items(node) {
         let place = item.place.clone();
-        let [target, published, address, protocol] = if let Some(text) = item.text() {
-            let (rest, protocol) = text.split_once('/').unwrap_or((text, ""));
-            let mut parts = rest.rsplitn(3, ':');
-            [parts.next(), parts.next(), parts.next(), Some(protocol)]
-                .map(|part| part.unwrap_or_default().to_owned())
-        } else {
-            let mut keys = report.map(Some(item));
-            let parts = ["target", "published", "host_ip", "protocol"]
-                .map(|key| report.text(keys.remove(key)).unwrap_or_default());
-            report.remaining(keys, keys::PORT);
-            parts
+        let [target, published, address, protocol] = match item.text() {
+            Some(text) => split_short_form(text),
+            None => read_long_form(item, report),
         };
 
         let protocol = if protocol.is_empty() { "tcp".to_owned() } else { protocol.to_lowercase() };
@@ -65,6 +57,22 @@ pub(super) fn read(node: Option<Node>, report: &mut Report) -> Vec<Port> {
         }
     }
     ports
+}
+
+/// Splits `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]` into target, published port, address and protocol.
+fn split_short_form(text: &str) -> [String; 4] {
+    let (rest, protocol) = text.split_once('/').unwrap_or((text, ""));
+    let mut parts = rest.rsplitn(3, ':');
+    [parts.next(), parts.next(), parts.next(), Some(protocol)].map(|part| part.unwrap_or_default().to_owned())
+}
+
+/// Reads the same parts as [`split_short_form`] from a mapping.
+fn read_long_form(item: Node, report: &mut Report) -> [String; 4] {
+    let mut keys = report.map(Some(item));
+    let parts = ["target", "published", "host_ip", "protocol"]
+        .map(|key| report.text(keys.remove(key)).unwrap_or_default());
+    report.remaining(keys, keys::PORT);
+    parts
 }
 
 fn range(text: &str) -> Option<(u16, u16)> {
@@ -173,9 +181,14 @@ impl Project {
             }
             0 => self.report.warn(&self.place, texts::no_http_port_published_so(), remedy),
             _ => {
-                let all: Vec<String> = distinct.iter().map(|(name, port)| format!("{name}:{port}")).collect();
+                let choices: Vec<String> =
+                    distinct.iter().map(|(name, port)| format!("{name}:{port}")).collect();
                 let (_, first_port) = candidates[0];
-                self.report.refuse(&first_port.place, texts::only_one_can_get_route(&all.join(", ")), remedy);
+                self.report.refuse(
+                    &first_port.place,
+                    texts::only_one_can_get_route(&choices.join(", ")),
+                    remedy,
+                );
             }
         }
         None

@@ -29,7 +29,9 @@ impl Reader<'_> {
         }
 
         let mut env = self.environment(&mut keys);
-        env.extend(extra_hosts(keys.remove("extra_hosts"), &mut self.report));
+        if let Some((variable, hosts)) = extra_hosts(keys.remove("extra_hosts"), &mut self.report) {
+            env.insert(variable, hosts);
+        }
 
         if let Some(hostname) = keys.get("hostname").and_then(Node::text).filter(|text| !text.is_empty()) {
             env.entry("HOSTNAME".into()).or_insert_with(|| hostname.to_owned());
@@ -68,18 +70,8 @@ impl Reader<'_> {
         let ports = super::ports::read(keys.remove("ports"), report);
         let mut service =
             Service { spec, env, ports, labels, networks: network_names, place, ..Service::default() };
-        dependencies(&mut keys, &mut service, report);
-
-        for item in items(keys.remove("cap_add")) {
-            let name = item.text().unwrap_or_default().to_uppercase();
-            if !CAPABILITIES.contains(&name.trim_start_matches("CAP_")) {
-                report.refuse(
-                    &item.place,
-                    texts::no_sandbox_has_capability(&name),
-                    texts::remove_if_service_works_without(),
-                );
-            }
-        }
+        read_dependencies(&mut keys, &mut service, report);
+        check_capabilities(keys.remove("cap_add"), report);
 
         report.remaining(keys, keys::SERVICE);
         service
@@ -88,8 +80,6 @@ impl Reader<'_> {
     fn environment(&mut self, keys: &mut Map) -> Variables {
         let mut stated = Variables::new();
         let mut unset = BTreeSet::new();
-        let mut all = Variables::new();
-
         for (name, node) in self.report.map(keys.remove("environment")) {
             if !is_variable(&name) {
                 self.report.expected(&node.place, texts::variable_name_with_letters_digits());
@@ -106,8 +96,16 @@ impl Reader<'_> {
             }
         }
 
+        let mut variables = self.read_env_files(keys.remove("env_file"), &stated);
+        variables.retain(|name, _| !unset.contains(name));
+        variables.extend(stated);
+        variables
+    }
+
+    fn read_env_files(&mut self, node: Option<Node>, stated: &Variables) -> Variables {
+        let mut variables = Variables::new();
         let mut files = BTreeSet::new();
-        for item in items(keys.remove("env_file")) {
+        for item in items(node) {
             let place = item.place.clone();
             let mut keys = self.report.long_form(item, "path");
             let file = self.report.text(keys.remove("path")).unwrap_or_default();
@@ -117,9 +115,13 @@ impl Reader<'_> {
             };
 
             match text {
-                // As in Compose, a file that is listed again is not read again.
-                Ok(_) if !files.insert(file.clone()) => {}
-                Ok(text) => self.dotenv(&file, &text, &stated, &mut all),
+                Ok(text) => {
+                    // As in Compose, a file that is listed again is not read again.
+                    let is_new = files.insert(file.clone());
+                    if is_new {
+                        self.dotenv(&file, &text, stated, &mut variables);
+                    }
+                }
                 Err(error) => {
                     self.report.refuse(&place, error.message, texts::put_file_beside_compose_file())
                 }
@@ -128,9 +130,7 @@ impl Reader<'_> {
             self.report.remaining(keys, keys::ENV_FILE);
         }
 
-        all.retain(|name, _| !unset.contains(name));
-        all.extend(stated);
-        all
+        variables
     }
 
     fn aliases(&mut self, name: &str, keys: &mut Map, networks: Map) -> Vec<String> {
@@ -166,14 +166,27 @@ pub(super) fn separate(services: &mut BTreeMap<String, Service>, managed: &BTree
         Some(port) => format!("{name}:{port}"),
         None => name.clone(),
     };
-    let all: Vec<(String, BTreeSet<String>)> =
+    let memberships: Vec<(String, BTreeSet<String>)> =
         services.iter().map(|(name, service)| (entry(name), service.networks.clone())).collect();
 
     for service in services.values_mut() {
-        let apart = all.iter().filter(|(_, networks)| networks.is_disjoint(&service.networks));
+        let apart = memberships.iter().filter(|(_, networks)| networks.is_disjoint(&service.networks));
         let entries: Vec<&str> = apart.map(|(entry, _)| entry.as_str()).collect();
         if !entries.is_empty() {
             service.env.insert(UNREACHABLE_VARIABLE.to_owned(), entries.join(","));
+        }
+    }
+}
+
+fn check_capabilities(node: Option<Node>, report: &mut Report) {
+    for item in items(node) {
+        let name = item.text().unwrap_or_default().to_uppercase();
+        if !CAPABILITIES.contains(&name.trim_start_matches("CAP_")) {
+            report.refuse(
+                &item.place,
+                texts::no_sandbox_has_capability(&name),
+                texts::remove_if_service_works_without(),
+            );
         }
     }
 }
@@ -238,7 +251,9 @@ fn healthcheck(node: Option<Node>, report: &mut Report) -> AppServiceCheck {
     let mut test = Vec::new();
     if let Some(node) = keys.remove("test") {
         let place = node.place.clone();
-        test.extend(node.text().map(|_| "CMD-SHELL".to_owned()));
+        if node.text().is_some() {
+            test.push("CMD-SHELL".to_owned());
+        }
         test.extend(report.texts(Some(node)));
         match (test.first().map(String::as_str), test.len()) {
             (None, _) | (Some("NONE"), 1) | (Some("CMD"), 2..) | (Some("CMD-SHELL"), 2) => {}
@@ -311,7 +326,7 @@ fn resources(keys: &mut Map, report: &mut Report) -> Option<u64> {
     report.parsed(memory, texts::size_from_m_g(), parse).filter(|mib| *mib > 0)
 }
 
-fn dependencies(keys: &mut Map, service: &mut Service, report: &mut Report) {
+fn read_dependencies(keys: &mut Map, service: &mut Service, report: &mut Report) {
     for link in report.texts(keys.remove("links")) {
         let (other, alias) = link.split_once(':').unwrap_or((&link, &link));
         service.spec.depends_on.insert(other.to_owned(), CONDITIONS[0].to_owned());
@@ -364,9 +379,14 @@ pub(super) fn connect(services: &mut BTreeMap<String, Service>, report: &mut Rep
         spec.depends_on.retain(|other, _| names.contains(other));
     }
 
-    let mut waiting = names;
+    refuse_cycles(services, names, report);
+}
+
+/// Refuses the services that could never start. `waiting` has the names of all services.
+fn refuse_cycles(services: &BTreeMap<String, Service>, mut waiting: BTreeSet<String>, report: &mut Report) {
+    // Each round starts at least one service, unless only cycles and their dependants are left.
     for _ in 0..services.len() {
-        for (name, service) in services.iter() {
+        for (name, service) in services {
             if !service.spec.depends_on.keys().any(|dependency| waiting.contains(dependency)) {
                 waiting.remove(name);
             }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use regex::{Captures, Regex};
+use regex::Regex;
 use scp_model::app::{HealthKind, Runtime};
 use serde_yaml_ng::{Mapping, Value};
 
@@ -47,6 +47,7 @@ const BUILDPACKS: [(&str, Runtime); 9] = [
     ("nginx", Runtime::Static),
 ];
 
+/// Matches a placeholder `((name))`, with the `$` before it if there is one. Group 1 is the name.
 static VARIABLE: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\$?\(\(([-/.A-Za-z0-9_]+)\)\)").expect("the pattern is valid"));
 
@@ -88,8 +89,11 @@ pub fn parse_manifest(file: &str, text: &str, query: &ManifestQuery) -> Result<M
     for (key, value) in top {
         let name = key.as_str().unwrap_or_default();
         let holds_anchor = reader.line_of(name).is_some_and(|(_, rest)| rest.starts_with('&'));
+        if name == "version" || (holds_anchor && !KEYS.contains(&name)) {
+            continue;
+        }
+
         match (application.get_mut(name), value) {
-            _ if name == "version" || (holds_anchor && !KEYS.contains(&name)) => {}
             (Some(Value::Mapping(own)), Value::Mapping(defaults)) => add_missing(own, defaults),
             (Some(Value::Sequence(own)), Value::Sequence(defaults)) if name == "services" => {
                 own.extend(defaults)
@@ -99,7 +103,7 @@ pub fn parse_manifest(file: &str, text: &str, query: &ManifestQuery) -> Result<M
         }
     }
 
-    reader.application(application)?;
+    reader.read_application(application)?;
     Ok(reader.manifest)
 }
 
@@ -200,23 +204,34 @@ impl Reader<'_> {
             }
         };
 
-        let mut missing = None;
-        let replaced = VARIABLE.replace_all(text, |found: &Captures<'_>| {
-            let dollar = if found[0].starts_with('$') { "$" } else { "" };
-            match self.vars.get(&found[1]) {
-                Some(value) => format!("{dollar}{value}"),
-                None => {
-                    // Do not report `$((n))` as a missing variable: it is shell arithmetic.
-                    missing = missing.take().or(dollar.is_empty().then(|| found[1].to_owned()));
-                    found[0].to_owned()
-                }
-            }
-        });
+        self.substitute_variables(text)
+    }
 
-        match missing {
-            Some(name) => Err(format!("the variable (({name})) has no value. Add --var {name}=VALUE")),
-            None => values::free_text(&replaced),
+    fn substitute_variables(&self, text: &str) -> Checked<String> {
+        let mut replaced = String::new();
+        let mut copied_until = 0;
+        for captures in VARIABLE.captures_iter(text) {
+            let placeholder = captures.get_match();
+            let name = &captures[1];
+            let has_dollar = placeholder.as_str().starts_with('$');
+            let Some(value) = self.vars.get(name) else {
+                // Do not report `$((n))` as a missing variable: it is shell arithmetic.
+                if has_dollar {
+                    continue;
+                }
+                return Err(format!("the variable (({name})) has no value. Add --var {name}=VALUE"));
+            };
+
+            replaced.push_str(&text[copied_until..placeholder.start()]);
+            if has_dollar {
+                replaced.push('$');
+            }
+            replaced.push_str(value);
+            copied_until = placeholder.end();
         }
+
+        replaced.push_str(&text[copied_until..]);
+        values::free_text(&replaced)
     }
 
     fn pairs(&self, value: &Value) -> Checked<BTreeMap<String, String>> {
@@ -260,7 +275,7 @@ impl Reader<'_> {
         }
     }
 
-    fn application(&mut self, mut application: Mapping) -> Result<()> {
+    fn read_application(&mut self, mut application: Mapping) -> Result<()> {
         // The web process's keys win over the application's.
         let processes = application.shift_remove("processes").filter(|processes| !processes.is_null());
         for process in processes.as_ref().map(items).unwrap_or_default() {
@@ -282,7 +297,7 @@ impl Reader<'_> {
             let key = self.scalar(key).unwrap_or_default();
             // `null` requests the default.
             if !(value.is_null() && KEYS.contains(&&*key)) {
-                self.key(&key, value).map_err(|fault| Error::settings(self.message(&key, &fault)))?;
+                self.read_key(&key, value).map_err(|fault| Error::settings(self.message(&key, &fault)))?;
             }
         }
 
@@ -290,7 +305,9 @@ impl Reader<'_> {
             let health = self.health(&application, family);
             let health =
                 health.map_err(|fault| Error::settings(self.message(&format!("{family}-type"), &fault)))?;
-            self.manifest.settings.health = health.or(self.manifest.settings.health.take());
+            if health.is_some() {
+                self.manifest.settings.health = health;
+            }
         }
 
         if let Some(value) = application.get("no-route").filter(|value| !value.is_null()) {
@@ -303,7 +320,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn key(&mut self, key: &str, value: &Value) -> Checked<()> {
+    fn read_key(&mut self, key: &str, value: &Value) -> Checked<()> {
         let text = self.scalar(value);
         match key {
             "name" => self.manifest.settings.name = Some(values::name(&text?)?),
@@ -319,7 +336,7 @@ impl Reader<'_> {
             }
             "timeout" => self.manifest.settings.health_timeout_s = Some(values::seconds(&text?)?),
             "env" => self.manifest.settings.env = self.pairs(value)?,
-            "buildpack" | "buildpacks" => self.buildpacks(key, value)?,
+            "buildpack" | "buildpacks" => self.read_buildpacks(key, value)?,
             "services" => {
                 let mut databases = Vec::new();
                 for name in self.named_items(key, value, "name")? {
@@ -370,17 +387,21 @@ impl Reader<'_> {
     }
 
     /// Reads the list of buildpacks. The last one starts the application.
-    fn buildpacks(&mut self, key: &str, value: &Value) -> Checked<()> {
+    fn read_buildpacks(&mut self, key: &str, value: &Value) -> Checked<()> {
         let names = items(value).iter().map(|item| self.scalar(item)).collect::<Checked<Vec<_>>>()?;
         for (index, name) in names.iter().enumerate() {
             // Use only a URL's last part, since the URL may start with credentials.
             let name = name.split('#').next().unwrap_or_default().trim_end_matches('/');
             let name = crate::path::file_name(name).to_lowercase();
+            if matches!(&*name, "default" | "null" | "") {
+                continue;
+            }
+            if index + 1 < names.len() {
+                self.warn(key, &format!("{name} is ignored: only the last one counts"));
+                continue;
+            }
+
             match BUILDPACKS.iter().find(|(part, _)| name.contains(part)) {
-                _ if matches!(&*name, "default" | "null" | "") => {}
-                _ if index + 1 < names.len() => {
-                    self.warn(key, &format!("{name} is ignored: only the last one counts"))
-                }
                 Some((_, runtime)) => self.manifest.settings.runtime = Some((*runtime).into()),
                 None => self.warn(key, &format!("{name} has no runtime here, so the runtime is detected")),
             }

@@ -268,10 +268,13 @@ impl<'a> Node<'a> {
         };
 
         let synonym = SYNONYMS.iter().find(|(word, key)| *word == unknown.key && known.contains(key));
-        let advice = match synonym.map(|(_, key)| *key).or_else(|| nearest(unknown.key, known)) {
-            _ if KEYS.contains(&unknown.key) => "Move it above all tables".to_owned(),
-            Some(key) => texts::did_you_mean(&key).capitalised().into(),
-            None => format!("The keys are: {}", known.join(", ")),
+        let suggestion = synonym.map(|(_, key)| *key).or_else(|| nearest(unknown.key, known));
+        let advice = if KEYS.contains(&unknown.key) {
+            "Move it above all tables".to_owned()
+        } else if let Some(key) = suggestion {
+            texts::did_you_mean(&key).capitalised().into()
+        } else {
+            format!("The keys are: {}", known.join(", "))
         };
         Err(unknown.error(&String::from(texts::sentences(&"unknown key", &advice))))
     }
@@ -296,7 +299,10 @@ impl<'a> Node<'a> {
                 pending.extend(entry.entries()?);
                 continue;
             }
-            let key = entry.checked(name(&entry.label[self.label.len() + 1..]))?;
+
+            // Skip the map's own label, and the dot after it.
+            let dotted_name = &entry.label[self.label.len() + 1..];
+            let key = entry.checked(name(dotted_name))?;
             if map.insert(key, entry.parse(value)?).is_some() {
                 return Err(entry.error("it is stated twice"));
             }
@@ -323,9 +329,12 @@ impl Settings {
 
         let map = |map: &BTreeMap<String, String>| (!map.is_empty()).then(|| map.clone().into());
         let size = |mib: Option<u64>| text(mib.map(|mib| format!("{mib}MiB")));
-        let instances = |Instances { min, max }| match min == max {
-            true => min.into(),
-            false => table([("min", Some(min.into())), ("max", Some(max.into()))]).into(),
+        let instances = |Instances { min, max }| {
+            if min == max {
+                min.into()
+            } else {
+                table([("min", Some(min.into())), ("max", Some(max.into()))]).into()
+            }
         };
 
         let database = |database: &Database| {

@@ -43,35 +43,35 @@ pub(super) fn inspect(
     index: &Index<'_>,
     runtime: Runtime,
     stated: &Settings,
-    found: &mut Detection,
+    detection: &mut Detection,
 ) -> Result<()> {
     if runtime == Runtime::Php && index.has(PHP_OPTIONS) {
-        php_options(index, stated, found);
+        read_php_options(index, stated, detection);
     }
 
     let has_apache =
-        matches!(runtime, Runtime::Php | Runtime::Static) && !has_command(&found.settings_under(stated));
+        matches!(runtime, Runtime::Php | Runtime::Static) && !has_command(&detection.settings_under(stated));
     if index.has(LOGIN_FILE) {
         if !has_apache {
             return Err(Error::detection(texts::asks_for_login_which_only(&LOGIN_FILE)));
         }
-        found.serving.login_file = Some(LOGIN_FILE.to_owned());
-        found.note(Topic::Static, LOGIN_FILE, texts::every_request_needs_one_logins());
+        detection.serving.login_file = Some(LOGIN_FILE.to_owned());
+        detection.note(Topic::Static, LOGIN_FILE, texts::every_request_needs_one_logins());
     }
 
-    staticfile(index, has_apache.then_some(runtime), found);
+    read_staticfile(index, has_apache.then_some(runtime), detection);
     let find = |name| index.first_of(&[name]).or_else(|| index.below(name).next());
     for name in SERVER_FILES {
         if let Some(file) = find(name) {
             let reason =
                 texts::read_only_for_restrictions(&name).then(&texts::write_other_rules_into_htaccess());
-            found.note(Topic::Warning, file, reason);
+            detection.note(Topic::Warning, file, reason);
         }
     }
 
     for (name, remedy) in IGNORED {
         if let Some(file) = find(name) {
-            found.note(Topic::Warning, file, texts::has_no_effect_here(&name).then(&remedy()));
+            detection.note(Topic::Warning, file, texts::has_no_effect_here(&name).then(&remedy()));
         }
     }
 
@@ -85,7 +85,7 @@ pub(super) fn php_document_root(index: &Index<'_>) -> Option<String> {
 }
 
 /// Reads Cloud Foundry's `Staticfile`. `server` is the application's runtime, if that is one that Apache serves.
-fn staticfile(index: &Index<'_>, server: Option<Runtime>, found: &mut Detection) {
+fn read_staticfile(index: &Index<'_>, server: Option<Runtime>, detection: &mut Detection) {
     for (line, text) in (1..).zip(index.text(STATICFILE).lines()) {
         // An indented line belongs to the key above it.
         if text.starts_with([' ', '\t', '#']) {
@@ -94,29 +94,32 @@ fn staticfile(index: &Index<'_>, server: Option<Runtime>, found: &mut Detection)
         let Some((key, value)) = text.split_once(':') else { continue };
 
         let value = value.split('#').next().unwrap_or_default().trim().trim_matches(['"', '\'']);
-        let is_root = || path::normalise(value).ok() == found.settings.document_root;
+        if matches!(value, "false" | "disabled" | "off") {
+            continue;
+        }
+
+        let is_root = || path::normalise(value).ok() == detection.settings.document_root;
         let remedy = match key.trim() {
-            _ if matches!(value, "false" | "disabled" | "off") => continue,
             // These need no setting: the router already redirects to HTTPS, and speaks HTTP/2.
             "force_https" | "enable_http2" => continue,
             "root" if is_root() => continue,
             "root" => texts::set_document_root_in_scp(),
             "pushstate" if server == Some(Runtime::Static) => {
-                found.serving.fallback_page = Some("index.html".to_owned());
-                found.note_at(Topic::Static, STATICFILE, line, texts::pushstate_index_html_answers_for());
+                detection.serving.fallback_page = Some("index.html".to_owned());
+                detection.note_at(Topic::Static, STATICFILE, line, texts::pushstate_index_html_answers_for());
                 continue;
             }
             "host_dot_files" => texts::name_files_with_allow_private(),
             "directory" => texts::write_options_indexes_into_htaccess(),
             _ => texts::write_rules_above_all_those(),
         };
-        found.note_at(Topic::Warning, STATICFILE, line, texts::key_ignored(&key).then(&remedy));
+        detection.note_at(Topic::Warning, STATICFILE, line, texts::key_ignored(&key).then(&remedy));
     }
 }
 
-fn php_options(index: &Index<'_>, stated: &Settings, found: &mut Detection) {
+fn read_php_options(index: &Index<'_>, stated: &Settings, detection: &mut Detection) {
     let Ok(Value::Object(options)) = serde_json::from_str(&index.text(PHP_OPTIONS)) else {
-        return found.note(Topic::Warning, PHP_OPTIONS, texts::not_json_object_ignored_correct());
+        return detection.note(Topic::Warning, PHP_OPTIONS, texts::not_json_object_ignored_correct());
     };
 
     for (key, value) in &options {
@@ -127,8 +130,8 @@ fn php_options(index: &Index<'_>, stated: &Settings, found: &mut Detection) {
                     Some(script) => {
                         let command = format!("php {}", quoted(script));
                         let reason = texts::web_server_none_so_command(&command);
-                        found.note(Topic::Command, PHP_OPTIONS, reason);
-                        found.settings.command = Some(command);
+                        detection.note(Topic::Command, PHP_OPTIONS, reason);
+                        detection.settings.command = Some(command);
                         continue;
                     }
                     None if has_command(stated) => continue,
@@ -151,6 +154,6 @@ fn php_options(index: &Index<'_>, stated: &Settings, found: &mut Detection) {
             }
             _ => texts::key_ignored(&key).then(&texts::put_what_application_needs_into()),
         };
-        found.note(Topic::Warning, PHP_OPTIONS, warning);
+        detection.note(Topic::Warning, PHP_OPTIONS, warning);
     }
 }

@@ -36,11 +36,14 @@ static PHP_HANDLER: LazyLock<Regex> = LazyLock::new(|| {
 
 /// Reports the files that must not be served. Those that are recognisable only by content, not by name, are
 /// also added to the deny list.
-pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detection) -> Result<()> {
+pub(super) fn inspect(index: &Index<'_>, program: &Program, detection: &mut Detection) -> Result<()> {
     let serving: Serving = program.serving.clone().unwrap_or_default();
     let mut directories = served_directories(program);
     let is_war = program.runtime == Runtime::Java && super::runtime::kind(index).0 == crate::Kind::War;
-    directories.extend(is_war.then_some(""));
+    if is_war {
+        // Tomcat serves the whole package.
+        directories.push("");
+    }
 
     let mut by_kind: BTreeMap<Private, Vec<&str>> = BTreeMap::new();
     for file in index.files.iter().filter(|file| !serving.allows(file)) {
@@ -49,8 +52,8 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
             continue;
         }
 
-        let around = directories.iter().filter(|directory| path::is_within(file, directory));
-        let Some(directory) = around.max_by_key(|directory| directory.len()) else {
+        let enclosing = directories.iter().filter(|directory| path::is_within(file, directory));
+        let Some(directory) = enclosing.max_by_key(|directory| directory.len()) else {
             continue;
         };
 
@@ -59,22 +62,22 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
 
         // An `.htaccess` may have a script run, so only the server can decide about that.
         if by_name.is_none() && (kind != Private::Script || is_war) {
-            found.serving.denied.insert(file.clone());
+            detection.serving.denied.insert(file.clone());
         }
         if is_worth_naming(file) {
             by_kind.entry(kind).or_default().push(file);
         }
     }
 
-    if found.serving.denied.len() > DENIED_MAX
-        && let Some(last) = found.serving.denied.last()
+    if detection.serving.denied.len() > DENIED_MAX
+        && let Some(last) = detection.serving.denied.last()
     {
         return Err(Error::detection(texts::more_than_dumps_databases_or(&DENIED_MAX, &format!("{last:?}"))));
     }
 
     for (kind, files) in by_kind {
         let reason = not_served(kind, &files[1..]).then(&texts::serve_such_file_push_with());
-        found.note(Topic::Private, files[0], reason);
+        detection.note(Topic::Private, files[0], reason);
     }
 
     Ok(())
@@ -142,14 +145,14 @@ fn names_extension(rule: &str, extension: &str) -> bool {
 }
 
 /// Reads and reports the access rules of the package's former web server.
-pub(super) fn read_restrictions(index: &Index<'_>, program: &Program, found: &mut Detection) {
-    found.restrictions.extend(restrictions::find(
+pub(super) fn read_restrictions(index: &Index<'_>, program: &Program, detection: &mut Detection) {
+    detection.restrictions.extend(restrictions::find(
         &index.files,
         &|file| index.text(file),
         &program.document_root,
     ));
-    found.restrictions.extend(restrictions::htaccess::find_unread(index, program));
-    found.findings.extend(found.restrictions.iter().map(Restriction::finding));
+    detection.restrictions.extend(restrictions::htaccess::find_unread(index, program));
+    detection.findings.extend(detection.restrictions.iter().map(Restriction::finding));
 }
 
 impl Restriction {

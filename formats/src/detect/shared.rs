@@ -61,12 +61,14 @@ const DEPTH_MAX: usize = 3;
 /// Maximum size of an `index.php` that only prevents a directory listing.
 const GUARD_BYTES_MAX: usize = 2000;
 
+/// Matches the setting of an upload directory. Group 2 is the quoted path, and group 1 the code before it.
 static UPLOAD_SETTING: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
         r#"(?i)(?:upload_?(?:folder|dir|directory|path)['"\]\s]*=|multer\(\{\s*dest\s*:)([^\n'"]*)['"]([\w./-]+)['"]\s*(?:[;)}\n]|$)"#,
     )
 });
-static GUARD: LazyLock<Regex> =
+/// Matches a line of PHP that is no comment, and has a variable, an include or a definition.
+static PHP_CODE: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"(?m)^[^*/#\n]*(\$|\b(include|require|function|class))"));
 
 /// A directory that the application's code writes to. It need not exist in the package.
@@ -80,7 +82,7 @@ pub(super) struct Written {
     pub is_certain: bool,
 }
 
-pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, found: &mut Detection) {
+pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, detection: &mut Detection) {
     written.extend(index.directories.iter().filter_map(|directory| by_name(index, directory)));
     written.retain(|candidate| config::shared_directory(&candidate.directory).is_ok());
     // Sort outer directories first. Among duplicates, the first one's evidence is kept.
@@ -98,23 +100,23 @@ pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, found: &mut 
         if !is_certain && let Some(code) = code_in(index, &directory) {
             if holds_uploads(index, &directory) {
                 let reason = texts::not_shared_because_file_code(&directory);
-                found.note(Topic::DisposableWarning, code, reason);
+                detection.note(Topic::DisposableWarning, code, reason);
             }
             continue;
         }
 
         let reason = texts::shared_between_instances(&directory, &evidence).into();
-        found.findings.push(Finding { topic: Topic::Shared, file, line, reason, cause });
+        detection.findings.push(Finding { topic: Topic::Shared, file, line, reason, cause });
 
         let is_sqlite = |file: &&str| ["sqlite", "sqlite3", "db"].contains(&&*path::extension(file));
         if let Some(database) = index.below(&directory).find(is_sqlite) {
             let reason = "SQLite is slow on a share, and in WAL mode serves one server at a time. Use --instances 1, or a managed database";
             let warning = Finding::new(Topic::DisposableWarning, database, reason);
-            found.findings.push(Finding { cause: Some(Cause::Sqlite), ..warning });
+            detection.findings.push(Finding { cause: Some(Cause::Sqlite), ..warning });
         }
         shared.push(SharedDirectory { path: directory, share: None });
     }
-    found.settings.shared = Some(shared).filter(|shared| !shared.is_empty());
+    detection.settings.shared = Some(shared).filter(|shared| !shared.is_empty());
 }
 
 /// The directories whose names suggest that the application writes to them.
@@ -134,16 +136,18 @@ fn by_name(index: &Index<'_>, directory: &str) -> Option<Written> {
     // Accept a deeply nested directory only if it is empty or has "upload" in its name, because a nested
     // "media" or "files" is usually part of a module.
     let is_near = depth(directory) <= 1 || name.contains("upload") || is_empty();
-    (is_usual && is_near && depth(directory) <= DEPTH_MAX && !is_in_code && !is_foreign(directory)).then(
-        || Written {
-            directory: directory.to_owned(),
-            file: format!("{directory}/"),
-            line: None,
-            evidence: texts::name_suggests_application_writes(),
-            cause: Some(Cause::DirectoryName),
-            is_certain: false,
-        },
-    )
+    if !is_usual || !is_near || depth(directory) > DEPTH_MAX || is_in_code || is_foreign(directory) {
+        return None;
+    }
+
+    Some(Written {
+        directory: directory.to_owned(),
+        file: format!("{directory}/"),
+        line: None,
+        evidence: texts::name_suggests_application_writes(),
+        cause: Some(Cause::DirectoryName),
+        is_certain: false,
+    })
 }
 
 fn is_placeholder(index: &Index<'_>, file: &str) -> bool {
@@ -151,7 +155,7 @@ fn is_placeholder(index: &Index<'_>, file: &str) -> bool {
     match &*name {
         "index.php" => {
             let text = index.text(file);
-            text.len() <= GUARD_BYTES_MAX && !GUARD.is_match(&text)
+            text.len() <= GUARD_BYTES_MAX && !PHP_CODE.is_match(&text)
         }
         "index.html" | "index.htm" | "web.config" | "empty" | "_dummy" => true,
         _ => name.starts_with('.') || name.starts_with("readme"),
@@ -173,26 +177,32 @@ fn holds_uploads(index: &Index<'_>, directory: &str) -> bool {
 
 /// Finds upload directories in settings such as Flask's `UPLOAD_FOLDER` and multer's `dest`.
 pub(super) fn upload_settings(index: &Index<'_>, extensions: &[&str]) -> Vec<Written> {
-    let in_file = |file: &str| {
-        let text = index.text(file);
-        let setting = UPLOAD_SETTING.captures(&text)?;
-        let is_beside = ["__dirname", "__file__", "root_path"].iter().any(|word| setting[1].contains(word));
-        let directory = match is_beside {
-            true => path::normalise(&format!("./{}/{}", path::parent(file), &setting[2])).ok()?,
-            false => config::shared_directory(&setting[2]).ok()?,
-        };
+    index
+        .own_with_extension(extensions)
+        .into_iter()
+        .filter_map(|file| find_upload_setting(index, file))
+        .collect()
+}
 
-        let line = Some(config::line_at(&text, setting.get(0)?.start()));
-        let evidence = texts::line_sets_as_directory_for();
-        let is_temporary = directory == "/tmp";
-        (!is_temporary).then(|| Written {
-            directory,
-            file: file.to_owned(),
-            line,
-            evidence,
-            cause: None,
-            is_certain: false,
-        })
+fn find_upload_setting(index: &Index<'_>, file: &str) -> Option<Written> {
+    let text = index.text(file);
+    let setting = UPLOAD_SETTING.captures(&text)?;
+    let is_beside = ["__dirname", "__file__", "root_path"].iter().any(|word| setting[1].contains(word));
+    let directory = if is_beside {
+        path::normalise(&format!("./{}/{}", path::parent(file), &setting[2])).ok()?
+    } else {
+        config::shared_directory(&setting[2]).ok()?
     };
-    index.own_with_extension(extensions).into_iter().filter_map(in_file).collect()
+    if directory == "/tmp" {
+        return None;
+    }
+
+    Some(Written {
+        directory,
+        file: file.to_owned(),
+        line: Some(config::line_at(&text, setting.get(0)?.start())),
+        evidence: texts::line_sets_as_directory_for(),
+        cause: None,
+        is_certain: false,
+    })
 }

@@ -113,7 +113,8 @@ pub fn adapt(statement: &mut Statement, database: Option<&str>, report: &mut Rep
 pub struct Sequences {
     /// The database that the dump's header names.
     pub source: Option<String>,
-    exist: bool,
+    /// Whether the dump has created a sequence so far.
+    has_sequence: bool,
 }
 
 impl Sequences {
@@ -125,12 +126,12 @@ impl Sequences {
     }
 
     pub fn adapt(&mut self, statement: &mut Statement) -> Action {
-        self.exist |= statement.starts("CREATE SEQUENCE");
-        if self.exist && statement.starts("LOCK TABLES") {
+        self.has_sequence |= statement.starts("CREATE SEQUENCE");
+        if self.has_sequence && statement.starts("LOCK TABLES") {
             return Action::Omit("left out table locks, which do not cover sequences");
         }
 
-        if self.exist && statement.starts("CREATE") {
+        if self.has_sequence && statement.starts("CREATE") {
             for at in statement.find_all("NEXTVAL|LASTVAL|SETVAL ( ? . ?") {
                 if self.source == Some(statement.name(at + 2)) {
                     statement.remove(at + 2..at + 4);
@@ -147,8 +148,11 @@ impl Sequences {
 fn remove_definer(statement: &mut Statement, report: &mut Report) {
     let Some(object) = statement.find("VIEW|TRIGGER|FUNCTION|PROCEDURE|EVENT|PACKAGE|TABLE") else { return };
     let Some(at) = statement.find("DEFINER = ?").filter(|at| *at < object) else { return };
+
+    // The user takes more than one token if it has a host, as in `root@10.0.0.1`.
     let mut end = at + 3;
-    while statement.is(end, "@") || statement.is(end - 1, "@") || end < object && statement.is_adjacent(end) {
+    while statement.is(end, "@") || statement.is(end - 1, "@") || (end < object && statement.is_adjacent(end))
+    {
         end += 1;
     }
     statement.remove(at..end);
@@ -225,7 +229,7 @@ fn remove_qualifiers(statement: &mut Statement, database: &str, report: &mut Rep
         let is_certain =
             statement.is(at - 1, "TABLE|EXISTS|INTO|FROM|JOIN|VIEW|REFERENCES") || statement.is(at + 3, ".");
         let is_trigger_row = ["old", "new"].contains(&database.to_ascii_lowercase().as_str());
-        !statement.is(at - 1, ".|@") && (is_certain || bare.is_empty() && !is_trigger_row)
+        !statement.is(at - 1, ".|@") && (is_certain || (bare.is_empty() && !is_trigger_row))
     });
 
     if !qualifiers.is_empty() {

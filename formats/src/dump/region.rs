@@ -70,8 +70,10 @@ impl Regions {
 
 /// The value of the first option with one of these names, from the token `start` on.
 fn option(statement: &Statement, start: usize, names: &str) -> Option<String> {
-    let at = statement.find_all(names).into_iter().find(|at| *at >= start)? + names.split(' ').count();
-    Some(statement.name(at + usize::from(statement.is(at, "="))))
+    let name_at = statement.find_all(names).into_iter().find(|at| *at >= start)?;
+    let after_name = name_at + names.split(' ').count();
+    let value_at = if statement.is(after_name, "=") { after_name + 1 } else { after_name };
+    Some(statement.name(value_at))
 }
 
 fn locale(statement: &Statement) -> Option<SortOrder> {

@@ -23,9 +23,13 @@ use crate::{
 const HEALTH_TIMEOUT_S: u32 = 300;
 
 impl Plan {
-    pub(crate) fn composed(prepared: &Prepared, all: &Composition, before: Option<&v1::App>) -> Result<Self> {
-        let refusals = all.findings.iter().filter(|finding| finding.severity == Severity::Blocker);
-        let refusals: Vec<String> = refusals.map(|refusal| finding(refusal).to_string()).collect();
+    pub(crate) fn composed(
+        prepared: &Prepared,
+        composition: &Composition,
+        before: Option<&v1::App>,
+    ) -> Result<Self> {
+        let refusals = composition.findings.iter().filter(|finding| finding.severity == Severity::Blocker);
+        let refusals: Vec<String> = refusals.map(|refusal| to_finding(refusal).to_string()).collect();
         if !refusals.is_empty() {
             return Err(Error::settings(format!(
                 "the Compose file cannot run as it is:\n  {}",
@@ -35,9 +39,9 @@ impl Plan {
 
         check_settings(&prepared.stated)?;
         let mut recorded = repeated_options(&prepared.stated.compose, before)?;
-        recorded.extend(all.record.clone());
+        recorded.extend(composition.record.clone());
 
-        for (service, name) in all.env.keys().filter_map(|key| key.split_once('/')) {
+        for (service, name) in composition.env.keys().filter_map(|key| key.split_once('/')) {
             recorded.entry(format!("variables.{service}")).or_default().extend([name, " "]);
         }
 
@@ -55,23 +59,26 @@ impl Plan {
 
         let mut settings = prepared.stated.clone().over(Settings {
             runtime: Some(Runtime::Oci.into()),
-            env: all.env.clone(),
-            databases: Some(all.databases.managed.clone()),
+            env: composition.env.clone(),
+            databases: Some(composition.databases.managed.clone()),
             health,
             health_timeout_s: Some(timeout_s),
             ..Settings::default()
         });
 
-        if all.services.values().all(|service| service.http_port.is_none()) {
+        if composition.services.values().all(|service| service.http_port.is_none()) {
             settings.health = Some(HealthKind::Process);
         }
 
-        let mut program =
-            Program { needs_build: true, closed_paths: all.closed_paths.clone(), ..Program::default() };
+        let mut program = Program {
+            needs_build: true,
+            closed_paths: composition.closed_paths.clone(),
+            ..Program::default()
+        };
         settings.apply(&mut program);
 
-        let services = all.services.clone();
-        let database_hosts = all.databases.hosts.clone();
+        let services = composition.services.clone();
+        let database_hosts = composition.databases.hosts.clone();
         let program = v1::AppProgram { services, database_hosts, ..v1::AppProgram::from(&program) };
         let new = Mode::NewPersistent { share_mib: composed_share_mib(&prepared.package) };
 
@@ -81,7 +88,7 @@ impl Plan {
             program,
             serving: v1::AppServing::default(),
             recorded,
-            findings: all.findings.iter().map(finding).collect(),
+            findings: composition.findings.iter().map(to_finding).collect(),
             mode: if before.is_some() { Mode::Persistent } else { new },
             database_users: Default::default(),
             requirement: None,
@@ -121,7 +128,9 @@ impl Plan {
             }
         }
 
-        self.changes.extend(before.into_iter().flat_map(|before| changes(&before.program, &self.program)));
+        if let Some(before) = before {
+            self.changes.extend(changes(&before.program, &self.program));
+        }
         self
     }
 
@@ -177,12 +186,12 @@ pub(super) fn variables_of_file(before: &v1::App) -> Vec<String> {
         before
             .stated
             .get(&format!("variables.{service}"))
-            .is_some_and(|all| all.split(' ').any(|listed| listed == name))
+            .is_some_and(|names| names.split(' ').any(|listed| listed == name))
     };
     before.env.iter().filter(is_recorded).cloned().collect()
 }
 
-fn finding(observation: &Observation) -> Finding {
+fn to_finding(observation: &Observation) -> Finding {
     Finding {
         topic: if observation.severity == Severity::Note { Topic::Runtime } else { Topic::Warning },
         file: observation.file.clone().unwrap_or_default(),
@@ -267,14 +276,13 @@ fn changes(before: &v1::AppProgram, now: &v1::AppProgram) -> Vec<String> {
             lines.push(texts::image_changes_from(&name, &from, &to).into());
         }
 
-        for (target, mount) in
-            old.mounts.iter().filter(|(_, mount)| !mount.read_only && mount.kind != "tmpfs")
-        {
-            if new
+        let writable = old.mounts.iter().filter(|(_, mount)| !mount.read_only && mount.kind != "tmpfs");
+        for (target, mount) in writable {
+            let is_kept = new
                 .mounts
                 .get(target)
-                .is_none_or(|other| other.kind != mount.kind || other.source != mount.source)
-            {
+                .is_some_and(|other| other.kind == mount.kind && other.source == mount.source);
+            if !is_kept {
                 lines.push(texts::no_longer_has_present_files(&name, &target).into());
             }
         }

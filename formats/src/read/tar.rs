@@ -15,6 +15,8 @@ use crate::{
 };
 
 pub(super) const BLOCK_BYTES: u64 = 512;
+/// Where a header has its magic number, if it has one.
+const MAGIC_OFFSET: usize = 257;
 /// Size limit for the long names and extended attributes of one entry.
 const HEADER_BYTES_MAX: u64 = 1 << 20;
 /// Size limit for the padding after the last entry.
@@ -29,7 +31,9 @@ pub(super) fn is_tar(head: &[u8]) -> bool {
     let mut header = tar::Header::from_byte_slice(head).clone();
     let stored = header.cksum().ok();
     header.set_cksum();
-    stored == header.cksum().ok() || head[257..].starts_with(b"ustar") || head.iter().all(|byte| *byte == 0)
+    stored == header.cksum().ok()
+        || head[MAGIC_OFFSET..].starts_with(b"ustar")
+        || head.iter().all(|byte| *byte == 0)
 }
 
 pub(super) fn read(mut reader: impl Read, builder: &mut Builder) -> Result<()> {
@@ -53,7 +57,9 @@ pub(super) fn read(mut reader: impl Read, builder: &mut Builder) -> Result<()> {
         let mut entry = entry.map_err(|error| Error::damaged(&place, error))?;
         let raw = path::from_bytes(&entry.path_bytes());
         // Count unusually large headers against the size limit, so that they cannot make the work unbounded.
-        builder.count_bytes(&raw, (HEADER_BYTES_MAX - allowance.get()).saturating_sub(16 * BLOCK_BYTES))?;
+        let header_bytes = HEADER_BYTES_MAX - allowance.get();
+        builder.count_bytes(&raw, header_bytes.saturating_sub(16 * BLOCK_BYTES))?;
+
         allowance.set(u64::MAX);
         add(&raw, &mut entry, builder)?;
         allowance.set(HEADER_BYTES_MAX);
@@ -79,7 +85,8 @@ pub(super) fn read(mut reader: impl Read, builder: &mut Builder) -> Result<()> {
 
 fn add(raw: &str, entry: &mut tar::Entry<'_, impl Read>, builder: &mut Builder) -> Result<()> {
     let kind = entry.header().entry_type();
-    let is_metadata = kind.is_pax_global_extensions() || kind.as_byte() == b'V';
+    let is_volume_label = kind.as_byte() == b'V';
+    let is_metadata = kind.is_pax_global_extensions() || is_volume_label;
     let name = builder.admit(if is_metadata { "" } else { raw })?;
     let content = builder.spool(raw, entry.size(), entry)?;
     let Some(name) = name else { return Ok(()) };

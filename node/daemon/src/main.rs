@@ -45,20 +45,7 @@ fn main() -> Result<ExitCode> {
     if let Some(word) =
         arguments.first().filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix)))
     {
-        // Data path processes inherit the priority of `scpd`. Lower it for a job, which only packs or unpacks
-        // a tenant's files.
-        if word == "app-job" {
-            priority::lower();
-        }
-        tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
-
-        let ended = scp_volume::run(&arguments, scp_node::workloads::apps::behind_gate)
-            .or_else(|| scp_database::run(&arguments))
-            .or_else(|| scp_router::run(&arguments))
-            .or_else(|| scp_share::run(&arguments))
-            .or_else(|| scp_app::run(&arguments));
-        let ended = ended.with_context(|| format!("{word} is not started with these arguments"))?;
-        return ended.map(|()| ExitCode::SUCCESS).with_context(|| format!("{word} failed"));
+        return run_data_path(word, &arguments);
     }
 
     if arguments == [reader::COMMAND] {
@@ -87,9 +74,31 @@ fn main() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
 
+    run_daemon()
+}
+
+/// Runs a driver's subcommand. `word` is the first of the `arguments`.
+fn run_data_path(word: &str, arguments: &[String]) -> Result<ExitCode> {
+    // Data path processes inherit the priority of `scpd`. Lower it for a job, which only packs or unpacks
+    // a tenant's files.
+    if word == "app-job" {
+        priority::lower();
+    }
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
+
+    let ended = scp_volume::run(arguments, scp_node::workloads::apps::behind_gate)
+        .or_else(|| scp_database::run(arguments))
+        .or_else(|| scp_router::run(arguments))
+        .or_else(|| scp_share::run(arguments))
+        .or_else(|| scp_app::run(arguments));
+    let ended = ended.with_context(|| format!("{word} is not started with these arguments"))?;
+    ended.map(|()| ExitCode::SUCCESS).with_context(|| format!("{word} failed"))
+}
+
+fn run_daemon() -> Result<ExitCode> {
     let config =
         Config { reader: Some(reader_program), console: Some(CONSOLE), ..Config::load(Flags::parse())? };
-    log(&config);
+    init_logging(&config);
 
     let refused = priority::raise();
     if !refused.is_empty() {
@@ -98,11 +107,9 @@ fn main() -> Result<ExitCode> {
 
     std::fs::create_dir_all(&config.data_dir)
         .with_context(|| format!("cannot create {}", config.data_dir.display()))?;
-    config
-        .socket
-        .parent()
-        .map_or(Ok(()), std::fs::create_dir_all)
-        .context("cannot create the socket's directory")?;
+    if let Some(socket_dir) = config.socket.parent() {
+        std::fs::create_dir_all(socket_dir).context("cannot create the socket's directory")?;
+    }
 
     let _lock = lock(&config.data_dir)?;
     scp_node::startup::private_files::close(&config);
@@ -178,7 +185,7 @@ const LOG_DEFAULT: &str = "info,openraft=warn,openraft::core::heartbeat=error,op
                            openraft::engine::handler::replication_handler=error,\
                            fuser=error,fuser::reply=warn";
 
-fn log(config: &Config) {
+fn init_logging(config: &Config) {
     let filter = EnvFilter::try_from_env("SCPD_LOG").unwrap_or_else(|_| EnvFilter::new(LOG_DEFAULT));
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     if config.log_json { builder.json().init() } else { builder.init() }

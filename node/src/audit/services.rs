@@ -55,7 +55,9 @@ impl Gaps {
 
     /// Stops reporting the overdue gaps as faults. Called after an auditor has requested a verification, whose result lists them.
     pub fn acknowledge(&mut self) {
-        self.0.values_mut().filter(|seen| is_overdue(**seen)).for_each(|seen| *seen = None);
+        for seen in self.0.values_mut().filter(|seen| is_overdue(**seen)) {
+            *seen = None;
+        }
     }
 }
 
@@ -113,7 +115,10 @@ impl Service for AuditVerifier {
         }
 
         let gap = if self.has_gap { self.archive.gaps().fault() } else { None };
-        self.fault.clone().or(gap).map_or(Ok(()), |fault| Err(anyhow!("{fault}")))
+        match self.fault.clone().or(gap) {
+            Some(fault) => Err(anyhow!("{fault}")),
+            None => Ok(()),
+        }
     }
 
     async fn wait(&mut self) {
@@ -137,7 +142,7 @@ impl Countersigner {
     /// Exchanges audit hashes with one partner city, and returns the pause before the next exchange.
     async fn exchange(&self, treaty: ResourceId) -> Duration {
         let longer = EXCHANGE_RETRY.after(self.due.get(&treaty).map(|(_, pause)| *pause));
-        match self.store(treaty).await {
+        match self.exchange_and_record(treaty).await {
             Ok(true) => EXCHANGE_INTERVAL,
             Ok(false) => longer,
             Err(why) => {
@@ -148,7 +153,7 @@ impl Countersigner {
     }
 
     /// Returns whether the partner has countersigned this city's log.
-    async fn store(&self, treaty: ResourceId) -> Result<bool, String> {
+    async fn exchange_and_record(&self, treaty: ResourceId) -> Result<bool, String> {
         let countersign = exchange_audit_hashes(&*self.cluster, treaty).await?;
         let is_mutual = countersign.witness.ours.is_some();
         let command = Command::CountersignAudit(Box::new(countersign));
@@ -164,12 +169,12 @@ impl Service for Countersigner {
     async fn reconcile(&mut self) -> Result<()> {
         let state = self.proposer.published.state();
         let now = self.proposer.clock.now();
-        let takes_part = self.cluster.leader() == Some(self.proposer.me());
+        let is_leader = self.cluster.leader() == Some(self.proposer.me());
         let has_conflict =
             |id| state.audit_witnesses().any(|(resource, held)| resource.id == id && held.conflict.is_some());
         let treaties: Vec<ResourceId> = state
             .each::<Treaty>()
-            .filter(|(resource, treaty)| takes_part && treaty.is_in_force(now) && !has_conflict(resource.id))
+            .filter(|(resource, treaty)| is_leader && treaty.is_in_force(now) && !has_conflict(resource.id))
             .map(|(resource, _)| resource.id)
             .collect();
         self.due.retain(|treaty, _| treaties.contains(treaty));

@@ -90,7 +90,8 @@ pub async fn read(
         }
     };
 
-    let connection = if matches!(location, TargetLocation::S3 { .. }) {
+    let is_bucket = matches!(location, TargetLocation::S3 { .. });
+    let connection = if is_bucket {
         let history = Bucket::new(&location, &credentials)?.history(as_of);
         Connection::relayed(history, &workspace).await?
     } else {
@@ -103,10 +104,9 @@ pub async fn read(
     };
 
     // An export is a temporary copy. A bucket's history is read-only, and a rehearsal must not touch the living city's target.
-    let may_repair =
-        request.address.is_none() || !request.is_rehearsal && !matches!(location, TargetLocation::S3 { .. });
+    let may_repair = request.address.is_none() || (!request.is_rehearsal && !is_bucket);
     let mut search = Search { daemon, connection, code, to: request.to, may_repair, warnings: Vec::new() };
-    search.step("Opening the backups".into());
+    search.report_step("Opening the backups".into());
 
     let dated = |error: anyhow::Error| match request.as_of {
         Some(at) => error.context(format!("as of {at}")),
@@ -117,6 +117,7 @@ pub async fn read(
     let target = target.map_err(|error| dated(error.into()))?;
     let (repository, listing) = search.open_city(&target).await.map_err(dated)?;
     let (mut state, backup, snapshot) = search.newest_state(&repository, listing).await?;
+
     let identity = target.id().to_string();
     let known = state.backups.targets.iter().find(|(_, target)| target.access.identity == identity);
     let (name, mut access) = known
@@ -185,7 +186,7 @@ fn is_damage(error: &Error) -> bool {
 }
 
 impl Search<'_> {
-    fn step(&self, text: String) {
+    fn report_step(&self, text: String) {
         self.daemon.rebuild_step.send_replace(text);
     }
 
@@ -199,7 +200,7 @@ impl Search<'_> {
         );
 
         let seed = self.code.seed();
-        let mut found: Option<(Repository, Listing)> = None;
+        let mut opened: Option<(Repository, Listing)> = None;
         for (position, entry) in entries.iter().enumerate().rev() {
             let Some(password) = scp_keys::unseal_key(&Wrapped(entry.sealed.clone()), &seed) else {
                 continue;
@@ -211,7 +212,7 @@ impl Search<'_> {
                 listing => listing?,
             };
 
-            match &found {
+            match &opened {
                 None => self.check_replacement(entry, &entries[position + 1..])?,
                 Some((newer, _)) if self.to.is_none() => {
                     self.warnings.push(format!(
@@ -225,12 +226,12 @@ impl Search<'_> {
             let has_state = listing.snapshots.iter().any(|snapshot| {
                 city_of(snapshot).is_some() && self.to.is_none_or(|to| snapshot.time <= to.0)
             });
-            found = Some((repository, listing));
+            opened = Some((repository, listing));
             if has_state {
                 break;
             }
         }
-        found.context("the recovery code does not open these backups. They need the code that was in force when they were made")
+        opened.context("the recovery code does not open these backups. They need the code that was in force when they were made")
     }
 
     /// Refuses a replaced code, which cannot see the later backups, unless the administrator has chosen a time.
@@ -262,9 +263,9 @@ impl Search<'_> {
         listing: Listing,
     ) -> Result<(State, Backup, Digest)> {
         let Listing { mut snapshots, unreadable } = listing;
-        self.warnings.extend(
-            unreadable.map(|why| format!("a backup of the state, perhaps the newest, is damaged: {why}")),
-        );
+        if let Some(why) = unreadable {
+            self.warnings.push(format!("a backup of the state, perhaps the newest, is damaged: {why}"));
+        }
         snapshots.retain(|snapshot| city_of(snapshot).is_some());
 
         let oldest = snapshots.first().context("the target has no readable backup of the city's state")?.time;
@@ -279,11 +280,11 @@ impl Search<'_> {
             bail!("the oldest backup of the city's state is of {}, after --to{remedy}", Time(oldest));
         }
 
-        let reader = self.reader(repository).await?;
+        let reader = self.open_reader(repository).await?;
         let mut other_code: Option<String> = None;
         while let Some(snapshot) = snapshots.pop() {
             let at = Time(snapshot.time);
-            self.step(format!("Reading the state of {at}"));
+            self.report_step(format!("Reading the state of {at}"));
 
             let (state, backup) = match self.connection.run(read_state(&reader, snapshot.id)).await {
                 Err(error) if is_damage(&error) => {
@@ -316,10 +317,10 @@ impl Search<'_> {
     }
 
     /// Opens the repository for reading. One damaged index file would make all of its backups unreadable.
-    async fn reader(&mut self, repository: &Repository) -> Result<Reader> {
+    async fn open_reader(&mut self, repository: &Repository) -> Result<Reader> {
         match self.connection.run(repository.reader()).await {
             Err(Error::Damaged(why)) if self.may_repair => {
-                self.step("Rebuilding the index of the backups".into());
+                self.report_step("Rebuilding the index of the backups".into());
                 self.warnings.push(format!("the index of the city's backups was rebuilt: {why}"));
                 self.connection.run(repository.refresh_index()).await?;
                 Ok(self.connection.run(repository.reader()).await?)
@@ -344,7 +345,7 @@ impl Search<'_> {
     }
 
     async fn fetch_audit(&mut self, backup: &Backup, scratch: &Path) -> Result<FetchedAudit> {
-        self.step("Reading the audit log".into());
+        self.report_step("Reading the audit log".into());
         let mut files = Spool::new(scratch)?;
         let listed = About::of(backup.manifest())?.audit;
         if listed.is_empty() {

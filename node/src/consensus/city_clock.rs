@@ -42,7 +42,7 @@ pub const OFF_MS_MAX: u64 = 30_000;
 const TIME_AHEAD_MS_MAX: u64 = 600_000;
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which the local clock is checked for jumps.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const JUMP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of nodes to query, which is the maximum number of voters.
 const ASKED_MAX: usize = 6;
@@ -71,7 +71,7 @@ struct Known {
     /// How far the local clock is ahead of the city's time, or 0 if it is correct.
     ahead_ms: i64,
     /// Whether the time was confirmed by comparing the clocks of a majority of the nodes.
-    by_most: bool,
+    by_majority: bool,
 }
 
 impl Clock for CityClock {
@@ -140,12 +140,12 @@ impl CityClock {
 
     /// Records a confirmed clock offset. `own` is what this server's clock would show now if it had not
     /// jumped meanwhile.
-    fn confirm(&self, own: Timestamp, off_ms: i64, by_most: bool) {
+    fn confirm(&self, own: Timestamp, off_ms: i64, by_majority: bool) {
         let off_ms = if scp_mutant::on("own-clock-trusted") { 0 } else { off_ms };
         let time = Timestamp(own.0.saturating_add_signed(off_ms));
         let mut known = self.known();
         known.confirmed = Some((time, Instant::now()));
-        known.by_most = by_most;
+        known.by_majority = by_majority;
 
         let ahead_before_ms = std::mem::replace(&mut known.ahead_ms, -off_ms);
         drop(known);
@@ -174,7 +174,7 @@ fn millis(time: Duration) -> u64 {
 
 /// Compares this node's clock with the others' for as long as it runs, and fixes the city's time while it leads.
 pub async fn keep(proposer: Proposer, stop: CancellationToken) {
-    let mut ticks = tokio::time::interval(LOOK_INTERVAL);
+    let mut ticks = tokio::time::interval(JUMP_CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
 
     let begun = Instant::now();
@@ -216,14 +216,14 @@ async fn compare(proposer: &Proposer, may_be_alone: bool) {
     let asked: Vec<NodeId> = asked.collect();
 
     let has_quorum = |answers: &[(NodeId, i64)]| {
-        let heard = answers.iter().filter(|(node, _)| voters.contains(node)).count();
-        heard + usize::from(voters.contains(&me)) > voters.len() / 2
+        let answered = answers.iter().filter(|(node, _)| voters.contains(node)).count();
+        answered + usize::from(voters.contains(&me)) > voters.len() / 2
     };
 
     let is_up = |node: NodeId| state.nodes.get(&node).is_none_or(|node| node.is_up());
     let mut awaited = asked.iter().filter(|node| is_up(**node)).count();
     let mut pending: FuturesUnordered<_> =
-        asked.into_iter().map(async |node| (node, off_ms(proposer, node, own).await)).collect();
+        asked.into_iter().map(async |node| (node, measure_offset_ms(proposer, node, own).await)).collect();
     let mut answers = Vec::new();
 
     // Wait for a node that is known to be down only if a quorum needs it, because its timeouts would delay
@@ -231,24 +231,26 @@ async fn compare(proposer: &Proposer, may_be_alone: bool) {
     while awaited > 0 || !has_quorum(&answers) {
         let Some((node, off)) = pending.next().await else { return };
         awaited -= usize::from(is_up(node));
-        answers.extend(off.map(|off| (node, off)));
+        if let Some(off) = off {
+            answers.push((node, off));
+        }
     }
 
     // Require answers from a majority of the nodes that could be queried, counting this node. An isolated
     // node has nothing to check its clock against.
-    let by_most = answers.len() + 1 > state.nodes_up().count().min(ASKED_MAX + 1) / 2;
-    if !by_most && (proposer.clock.is_confirmed() || !may_be_alone) {
+    let by_majority = answers.len() + 1 > state.nodes_up().count().min(ASKED_MAX + 1) / 2;
+    if !by_majority && (proposer.clock.is_confirmed() || !may_be_alone) {
         return;
     }
 
     let offs = answers.into_iter().map(|(_, off)| off).chain([0]).collect();
     let signed = |time: Timestamp| i64::try_from(time.0).unwrap_or(i64::MAX);
     let passed = signed(state.time).saturating_sub(signed(own.now()));
-    proposer.clock.confirm(own.now(), agreed(offs, passed), by_most);
+    proposer.clock.confirm(own.now(), agreed_offset(offs, passed), by_majority);
 }
 
 /// How far another node's clock is ahead of this server's.
-async fn off_ms(proposer: &Proposer, node: NodeId, own: Reading) -> Option<i64> {
+async fn measure_offset_ms(proposer: &Proposer, node: NodeId, own: Reading) -> Option<i64> {
     let began = Instant::now();
     let time = query_time(&*proposer.transport, node).await?.plus_ms(millis(began.elapsed()) / 2);
     i64::try_from(i128::from(time.0) - i128::from(own.now().0)).ok()
@@ -269,13 +271,17 @@ async fn query_time(transport: &dyn Transport, node: NodeId) -> Option<Timestamp
 /// Computes the correction for the local clock; 0 if it is accurate. `offs` has each node's clock offset from
 /// the local clock, including this node's 0. `passed` is the offset of the time that the city has already
 /// reached: a clock far behind that time is wrong, unless a majority agrees with that clock.
-fn agreed(mut offs: Vec<i64>, passed: i64) -> i64 {
+fn agreed_offset(mut offs: Vec<i64>, passed: i64) -> i64 {
     let bound = OFF_MS_MAX.cast_signed();
     offs.sort_unstable();
     let majority = offs.len() / 2 + 1;
-    let close = offs.windows(majority).find(|most| most[majority - 1] - most[0] <= bound);
-    let plausible = || offs.iter().find(|off| **off >= passed.saturating_sub(bound));
-    let off = close.map(|most| most[majority / 2]).or_else(|| plausible().copied()).unwrap_or(offs[0]);
+
+    // Take the median of a majority that agrees, or else the earliest clock that the city's time has not passed.
+    let agreeing = offs.windows(majority).find(|window| window[majority - 1] - window[0] <= bound);
+    let off = match agreeing {
+        Some(window) => window[majority / 2],
+        None => offs.iter().copied().find(|off| *off >= passed.saturating_sub(bound)).unwrap_or(offs[0]),
+    };
     if off.abs() <= bound { 0 } else { off }
 }
 
@@ -286,7 +292,7 @@ async fn correct_time(proposer: &Proposer) {
     let now = proposer.clock.now();
     let leads = proposer.raft.status().borrow().role == Role::Leader;
     let is_ahead = state.time.since_ms(now) > TIME_AHEAD_MS_MAX;
-    if leads && is_ahead && proposer.clock.known().by_most && state.level >= WORKING_LEVEL {
+    if leads && is_ahead && proposer.clock.known().by_majority && state.level >= WORKING_LEVEL {
         let correct = Command::CorrectTime(CorrectTime { to: now });
         let answer = proposer.command(Actor::Leader(proposer.me()), correct).await;
         tracing::warn!(?answer, ahead_ms = state.time.since_ms(now), "the city's time is set back");
@@ -303,21 +309,21 @@ mod tests {
 
     #[test]
     fn the_clocks_of_most_are_right() {
-        assert_eq!(agreed(vec![0], 0), 0);
-        assert_eq!(agreed(vec![0, 2 * DAY, 900], 0), 0, "another one is ahead");
-        assert_eq!(agreed(vec![0, -2 * DAY, 4 - 2 * DAY], 0), 4 - 2 * DAY, "this one is");
-        assert_eq!(agreed(vec![0, 2 * DAY, 2 * DAY], 0), 2 * DAY, "this one is behind");
-        assert_eq!(agreed(vec![0, -4_000, -9_000], 0), 0, "all are good");
+        assert_eq!(agreed_offset(vec![0], 0), 0);
+        assert_eq!(agreed_offset(vec![0, 2 * DAY, 900], 0), 0, "another one is ahead");
+        assert_eq!(agreed_offset(vec![0, -2 * DAY, 4 - 2 * DAY], 0), 4 - 2 * DAY, "this one is");
+        assert_eq!(agreed_offset(vec![0, 2 * DAY, 2 * DAY], 0), 2 * DAY, "this one is behind");
+        assert_eq!(agreed_offset(vec![0, -4_000, -9_000], 0), 0, "all are good");
         // A wrong clock once advanced the city's time. The majority of the clocks overrules it.
-        assert_eq!(agreed(vec![0, 10, 2 * DAY], 2 * DAY), 0);
+        assert_eq!(agreed_offset(vec![0, 10, 2 * DAY], 2 * DAY), 0);
     }
 
     #[test]
     fn of_two_the_earlier_counts_unless_the_city_has_passed_it() {
-        assert_eq!(agreed(vec![0, 2 * DAY], -5_000), 0);
-        assert_eq!(agreed(vec![0, -2 * DAY], -2 * DAY), -2 * DAY);
-        assert_eq!(agreed(vec![0, -2 * DAY], -5_000), 0);
-        assert_eq!(agreed(vec![0, 2 * DAY], 2 * DAY), 2 * DAY);
+        assert_eq!(agreed_offset(vec![0, 2 * DAY], -5_000), 0);
+        assert_eq!(agreed_offset(vec![0, -2 * DAY], -2 * DAY), -2 * DAY);
+        assert_eq!(agreed_offset(vec![0, -2 * DAY], -5_000), 0);
+        assert_eq!(agreed_offset(vec![0, 2 * DAY], 2 * DAY), 2 * DAY);
     }
 
     struct Settable(AtomicU64);

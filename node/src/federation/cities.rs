@@ -129,12 +129,14 @@ impl Service for TreatyLinks {
         let now = proposer.clock.now();
         let in_force = state.each::<Treaty>().filter(|(_, treaty)| treaty.is_in_force(now));
         let in_force: BTreeSet<ResourceId> = in_force.map(|(resource, _)| resource.id).collect();
-        for link in self.cities.links_but(&in_force) {
+        for link in self.cities.links_except(&in_force) {
             link.close("the treaty was suspended or has ended");
         }
 
         for (treaty, links) in lock(&self.cities.links).iter() {
-            links.iter().for_each(|link| _ = self.cities.close_if_outdated(*treaty, link));
+            for link in links {
+                self.cities.close_if_outdated(*treaty, link);
+            }
         }
 
         let leads = proposer.raft.status().borrow().leader == Some(proposer.me());
@@ -175,7 +177,9 @@ impl Cities {
 
     /// Makes other cities reconnect, so that they see this node's new certificate.
     pub fn reconnect(&self) {
-        self.links_but(&BTreeSet::new()).iter().for_each(|link| link.close("this city has replaced its CA"));
+        for link in self.links_except(&BTreeSet::new()) {
+            link.close("this city has replaced its CA");
+        }
     }
 
     /// Stops serving other cities.
@@ -234,11 +238,12 @@ impl Cities {
     /// Opens a new link to whichever address responds first.
     async fn dial(self: &Arc<Self>, treaty: ResourceId, spec: &Treaty) -> Result<CityLink, String> {
         let mesh = self.mesh.get().ok_or("this node is starting")?;
-        let most = if scp_mutant::on("one-address-dialed") { 1 } else { usize::MAX };
-        let dials = spec.addresses.iter().copied().take(most).zip(0u32..).map(async |(address, turn)| {
-            sleep(HEAD_START * turn).await;
-            mesh.connect_to_city(address, &spec.authority).await
-        });
+        let dials_max = if scp_mutant::on("one-address-dialed") { 1 } else { usize::MAX };
+        let dials =
+            spec.addresses.iter().copied().take(dials_max).zip(0u32..).map(async |(address, turn)| {
+                sleep(HEAD_START * turn).await;
+                mesh.connect_to_city(address, &spec.authority).await
+            });
 
         let mut dials: FuturesUnordered<_> = dials.collect();
         let mut refusals = Vec::new();
@@ -368,9 +373,13 @@ impl Cities {
         is_outdated
     }
 
-    fn links_but(&self, kept: &BTreeSet<ResourceId>) -> Vec<CityLink> {
+    fn links_except(&self, kept: &BTreeSet<ResourceId>) -> Vec<CityLink> {
         let links = lock(&self.links);
-        links.iter().filter(|(treaty, _)| !kept.contains(treaty)).flat_map(|(_, all)| all.clone()).collect()
+        links
+            .iter()
+            .filter(|(treaty, _)| !kept.contains(treaty))
+            .flat_map(|(_, links)| links.clone())
+            .collect()
     }
 
     /// Maintains a link with a city, and queries its servers' addresses, because they may all have changed
@@ -477,7 +486,7 @@ async fn answer(stream: Duplex, router: Router, treaty: ResourceId, address: Soc
         request.extensions_mut().insert(FromCity(treaty));
         request.extensions_mut().insert(ConnectInfo(address));
         let router = router.clone();
-        async move { Ok::<_, Infallible>(answered(router, request).await) }
+        async move { Ok::<_, Infallible>(call_router(router, request).await) }
     });
 
     let mut server = hyper::server::conn::http1::Builder::new();
@@ -488,7 +497,7 @@ async fn answer(stream: Duplex, router: Router, treaty: ResourceId, address: Soc
     }
 }
 
-async fn answered(router: Router, request: http::Request<Incoming>) -> http::Response<Body> {
+async fn call_router(router: Router, request: http::Request<Incoming>) -> http::Response<Body> {
     let Ok(response) = router.oneshot(request.map(Body::new)).await;
     response
 }

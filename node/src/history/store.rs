@@ -56,14 +56,7 @@ impl Store {
         let mut outcome = Ok(());
         for (object, row) in rows {
             let path = self.path(*object);
-            let added = add(&path, at_s, row).or_else(|error| match error.kind() {
-                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Err(error),
-                _ if path.is_file() && fs::read(&path).is_ok() => Err(error),
-                _ => {
-                    remove(&path);
-                    add(&path, at_s, row)
-                }
-            });
+            let added = add_or_recreate(&path, at_s, row);
             outcome = outcome.and(added);
         }
         outcome
@@ -73,7 +66,8 @@ impl Store {
     pub(super) fn read(&self, object: Object, range: HistoryRange, first: u64) -> Vec<Row> {
         let mut bytes = Vec::new();
         let length = HistoryRange::ALL.map(ring_bytes).iter().sum();
-        if File::open(self.path(object)).and_then(|file| file.take(length).read_to_end(&mut bytes)).is_err() {
+        let read = File::open(self.path(object)).and_then(|file| file.take(length).read_to_end(&mut bytes));
+        if read.is_err() {
             return Vec::new();
         }
 
@@ -111,6 +105,18 @@ fn ring_bytes(range: HistoryRange) -> u64 {
 fn offset(range: HistoryRange, step: u64) -> u64 {
     let start: u64 = HistoryRange::ALL.into_iter().take_while(|other| *other != range).map(ring_bytes).sum();
     start + step % (range.steps() + SPARE_SLOTS) * SLOT_BYTES as u64
+}
+
+/// Adds a sample, and recreates the file if it has become unreadable. A full disk is no reason for that.
+fn add_or_recreate(path: &Path, at_s: u64, row: &Row) -> io::Result<()> {
+    let Err(error) = add(path, at_s, row) else { return Ok(()) };
+    let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+    if is_full || (path.is_file() && fs::read(path).is_ok()) {
+        return Err(error);
+    }
+
+    remove(path);
+    add(path, at_s, row)
 }
 
 fn add(path: &Path, at_s: u64, row: &Row) -> io::Result<()> {

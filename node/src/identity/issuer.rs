@@ -53,7 +53,8 @@ impl Issuer {
         let authority = self.authority().map_err(not_here)?;
         let certificate = authority.issue(&subject, self.clock.now()).map_err(not_here)?;
         // After a CA change, append the new CA's certificate, because the node may not know it yet.
-        let has_successor = scp_mesh::certificate::all_from_pem(&certificate).is_ok_and(|all| all.len() > 1);
+        let has_successor =
+            scp_mesh::certificate::all_from_pem(&certificate).is_ok_and(|chain| chain.len() > 1);
         Ok(certificate + if has_successor { authority.certificate_pem() } else { "" })
     }
 
@@ -80,7 +81,7 @@ impl Issuer {
 
     /// Stores the city key for a CA that is about to replace the current one ([`StoreCityKey`]). Only voters may send it.
     pub fn store_next_key(&self, from: NodeId, next: &StoreCityKey, raft: &Raft) -> Result<(), Refusal> {
-        self.is_voter(from, raft)?;
+        self.require_voter(from, raft)?;
         if self.directory.load_city_key_of(Some(next.authority)).is_ok_and(|key| key.is_some()) {
             return Ok(());
         }
@@ -89,12 +90,12 @@ impl Issuer {
             .map_err(not_here)
     }
 
-    fn is_voter(&self, node: NodeId, raft: &Raft) -> Result<(), Refusal> {
+    fn require_voter(&self, node: NodeId, raft: &Raft) -> Result<(), Refusal> {
         let is_voter = raft.status().borrow().voters.contains(&node);
-        match is_voter && self.published.state().nodes.contains_key(&node) {
-            true => Ok(()),
-            false => Err(Refusal::new(RefusalKind::Forbidden, "only voters are given the city key")),
+        if !is_voter || !self.published.state().nodes.contains_key(&node) {
+            return Err(Refusal::new(RefusalKind::Forbidden, "only voters are given the city key"));
         }
+        Ok(())
     }
 
     /// Certifies a member's key for HTTPS.
@@ -166,7 +167,7 @@ impl Issuer {
 
     /// Returns the city key, which decrypts the CA's private key ([`GetCityKey`]). Only voters receive it.
     pub fn city_key_for(&self, asker: NodeId, raft: &Raft) -> Result<[u8; 32], Refusal> {
-        self.is_voter(asker, raft)?;
+        self.require_voter(asker, raft)?;
         Ok(*self.city_key(&self.published.state()).map_err(not_here)?.bytes())
     }
 
@@ -228,7 +229,8 @@ fn opens(state: &State, key: &CityKey) -> bool {
 
 /// The fingerprint under which the current CA's key is stored, or `None` for the city's first CA.
 fn key_name(state: &State) -> Option<Digest> {
-    state.city.as_ref().filter(|city| !city.former_authorities.is_empty()).and(fingerprint(state))
+    let is_first = state.city.as_ref()?.former_authorities.is_empty();
+    if is_first { None } else { fingerprint(state) }
 }
 
 /// The fingerprint of the city's CA.

@@ -89,14 +89,17 @@ impl Service for NodeCertificates {
 
         if names.is_some() && (names != self.https_issued_for || self.https.as_ref().is_none_or(is_due)) {
             match self.renewal.renew_https().await {
-                Ok(renewed) => (self.https, self.https_issued_for) = (Some(renewed), names.clone()),
+                Ok(renewed) => {
+                    self.https = Some(renewed);
+                    self.https_issued_for = names.clone();
+                }
                 // This is not an error: voters of the previous release cannot issue HTTPS certificates, and
                 // browsers can wait.
                 Err(why) => tracing::debug!(%why, "there is no new certificate for HTTPS yet"),
             }
         }
 
-        let renamed = self.issued_for.is_some() && names != self.issued_for
+        let renamed = (self.issued_for.is_some() && names != self.issued_for)
             || !certificate::has_addresses(self.identity.chain()[0].as_ref(), &addresses);
         if renamed
             || is_replaced(&state, self.identity.authority_pem())
@@ -104,8 +107,9 @@ impl Service for NodeCertificates {
         {
             let renewed = self.renewal.renew(&self.identity).await;
             let renewed = renewed.map_err(|why| anyhow!("the certificate was not renewed: {why}"))?;
-            if std::mem::replace(&mut self.identity, renewed).authority_der() != self.identity.authority_der()
-            {
+            let has_new_authority = renewed.authority_der() != self.identity.authority_der();
+            self.identity = renewed;
+            if has_new_authority {
                 self.renewal.cities.reconnect();
             }
             tracing::info!("the certificate was renewed");
@@ -221,13 +225,13 @@ pub(crate) async fn ask_voters<R: Request + Clone>(
     request: R,
 ) -> Result<R::Reply, String> {
     let voters = proposer.raft.status().borrow().voters.clone();
-    let mut last = "there is no voter to ask".to_owned();
+    let mut last_error = "there is no voter to ask".to_owned();
     for voter in voters {
         match wire::call(&*proposer.transport, voter, request.clone(), ASK_TIMEOUT).await {
             Ok(reply) => return Ok(reply),
-            Err(error) => last = error.to_string(),
+            Err(error) => last_error = error.to_string(),
         }
     }
 
-    Err(last)
+    Err(last_error)
 }

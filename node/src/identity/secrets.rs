@@ -66,12 +66,12 @@ pub(crate) fn seal(keyring: &Keyring, key: KeyName, plain: &[u8]) -> Result<Stri
 /// Decrypts a value. An unencrypted value is returned unchanged.
 pub fn open(state: &State, keyring: &Keyring, key: KeyName, value: &[u8]) -> Result<Vec<u8>, Unreadable> {
     let Some(encoded) = value.strip_prefix(PREFIX.as_bytes()) else { return Ok(value.to_vec()) };
-    let wrapped = if state.keys.projects.contains_key(&key.project) {
-        BASE64URL_NOPAD.decode(encoded).ok()
-    } else {
-        None
-    };
-    keyring.open(key, &Wrapped(wrapped.ok_or(Unreadable::Lost)?))?.ok_or(Unreadable::Lost)
+    if !state.keys.projects.contains_key(&key.project) {
+        return Err(Unreadable::Lost);
+    }
+
+    let wrapped = BASE64URL_NOPAD.decode(encoded).map_err(|_| Unreadable::Lost)?;
+    keyring.open(key, &Wrapped(wrapped))?.ok_or(Unreadable::Lost)
 }
 
 /// Returns a copy of a value with its secrets decrypted. Waits briefly for the key.
@@ -146,8 +146,11 @@ pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Opt
     let state = proposer.published.state();
     let Some(custody) = &proposer.custody else { return Ok(None) };
     let Some((holder, key, mut new)) = destination(&state, command) else { return Ok(None) };
-    let stored =
-        state.secrets_of(&holder).filter(|(known, _)| *known == key).map(|(_, all)| all).unwrap_or_default();
+    let stored = state
+        .secrets_of(&holder)
+        .filter(|(known, _)| *known == key)
+        .map(|(_, secrets)| secrets)
+        .unwrap_or_default();
     new.retain(|value| !stored.contains(&&value[..]));
 
     if new.is_empty() {
@@ -177,16 +180,16 @@ pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Opt
 
     // Map each plaintext to its existing ciphertext. Insert in reverse, so that the record's current
     // ciphertexts, which come first in `stored`, take precedence.
-    let mut forms: BTreeMap<Vec<u8>, Vec<u8>> = plain.rev().collect();
+    let mut ciphertexts: BTreeMap<Vec<u8>, Vec<u8>> = plain.rev().collect();
     for value in new.into_iter().filter(|value| secret::is_clear(value)) {
-        if let std::collections::btree_map::Entry::Vacant(place) = forms.entry(value) {
+        if let std::collections::btree_map::Entry::Vacant(place) = ciphertexts.entry(value) {
             let sealed = seal(&keyring, key, place.key()).map_err(Unreadable::from)?;
             place.insert(sealed.into_bytes());
         }
     }
 
     let mut command = command.clone();
-    replace_in(&mut command, &mut |value| forms.get(value).cloned());
+    replace_in(&mut command, &mut |value| ciphertexts.get(value).cloned());
     Ok(Some(command))
 }
 

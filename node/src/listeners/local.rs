@@ -101,13 +101,13 @@ async fn status(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalStatus>, 
     let member = daemon.member();
     let state = member.as_ref().map(|member| member.proposer.published.state());
     let city = state.as_ref().and_then(|state| state.city.as_ref()).map(|city| city.name.to_string());
-    let named =
+    let node_name =
         state.as_ref().and_then(|state| state.nodes.get(&node)).map(|node| node.profile.name.to_string());
 
     Ok(Json(LocalStatus {
         city,
         node: node.to_string(),
-        node_name: named,
+        node_name,
         software: SOFTWARE.into(),
         api_address: daemon.config.api_address.to_string(),
         data_dir: Some(absolute(&daemon.config.data_dir)),
@@ -127,20 +127,20 @@ fn absolute(path: &Path) -> String {
 async fn init(
     State(daemon): State<Arc<Daemon>>,
     RawQuery(query): RawQuery,
-    Json(asked): Json<LocalInit>,
+    Json(request): Json<LocalInit>,
 ) -> Result<Json<LocalInitialised>, Failure> {
-    let city: Name = valid("city", asked.city.parse())?;
-    let country: Country = valid("country", asked.country.parse())?;
+    let city: Name = valid("city", request.city.parse())?;
+    let country: Country = valid("country", request.country.parse())?;
     valid("country", country.misnomer().map_or(Ok(()), Err))?;
 
-    let names = names(asked.node_name, asked.zone)?;
-    if let Some(password) = &asked.admin_password {
+    let names = names(request.node_name, request.zone)?;
+    if let Some(password) = &request.admin_password {
         v1::password_is_acceptable(password)
             .map_err(|why| LifeError::Invalid { field: "admin_password", why: why.into() })?;
     }
 
-    let made = if asked.admin_password.is_none() { Some(make_password()) } else { None };
-    let password = asked.admin_password.or_else(|| made.clone()).unwrap_or_default();
+    let generated_password = if request.admin_password.is_none() { Some(make_password()) } else { None };
+    let password = request.admin_password.or_else(|| generated_password.clone()).unwrap_or_default();
     let hash = password::hash(PasswordCost::default(), &password)
         .map_err(|why| LifeError::Invalid { field: "admin_password", why })?;
 
@@ -152,7 +152,7 @@ async fn init(
     let city = NewCity { name: city, country, password_hash: hash };
     let member = to_its_end(async move { founding.init(city, names).await }).await?;
     let begun = initialised(&daemon, &member).await?;
-    Ok(Json(LocalInitialised { admin_password: made, ..begun }))
+    Ok(Json(LocalInitialised { admin_password: generated_password, ..begun }))
 }
 
 /// Builds the response to `scpctl init`.
@@ -208,12 +208,12 @@ async fn first_token(member: &RunningNode) -> Result<String, LifeError> {
 
 async fn join(
     State(daemon): State<Arc<Daemon>>,
-    Json(asked): Json<LocalJoin>,
+    Json(request): Json<LocalJoin>,
 ) -> Result<Json<LocalJoined>, Failure> {
-    let address = look_up(&asked.address, daemon.config.mesh_address).await?;
+    let address = look_up(&request.address, daemon.config.mesh_address).await?;
     let token: JoinToken =
-        asked.token.parse().map_err(|error| LifeError::Join(scp_mesh::JoinError::Token(error)))?;
-    let names = names(asked.node_name, asked.zone)?;
+        request.token.parse().map_err(|error| LifeError::Join(scp_mesh::JoinError::Token(error)))?;
+    let names = names(request.node_name, request.zone)?;
 
     let own = daemon.config.api_address;
     let joining = daemon.clone();
@@ -243,27 +243,26 @@ async fn to_its_end<T: Send + 'static>(
 async fn look_up(text: &str, own: SocketAddr) -> Result<SocketAddr, LifeError> {
     let failed = |why: String| LifeError::Invalid { field: "address", why };
     let place = address::read(text).with_port(MESH_PORT);
-    let asked = place.clone();
-    let found = tokio::task::spawn_blocking(move || asked.to_socket_addrs());
-    let found = found.await.map_err(anyhow::Error::from)?;
-    let found = found.map_err(|error| {
+    let queried = place.clone();
+    let lookup = tokio::task::spawn_blocking(move || queried.to_socket_addrs());
+    let addresses = lookup.await.map_err(anyhow::Error::from)?.map_err(|error| {
         failed(format!("{place} is neither an address nor a name that this server knows: {error}"))
     })?;
-    found
+    addresses
         .min_by_key(|address| address.is_ipv4() != own.is_ipv4())
         .ok_or_else(|| failed(format!("{place} has no address")))
 }
 
 async fn locate(
     State(daemon): State<Arc<Daemon>>,
-    Json(asked): Json<LocalLocate>,
+    Json(request): Json<LocalLocate>,
 ) -> Result<Json<serde_json::Value>, Failure> {
     let member = daemon.member().ok_or(LifeError::NoMember)?;
     let state = member.proposer.published.state();
-    let node = state.find_node(&asked.node).map(|node| node.id);
-    let why = || format!("this server knows no node {:?}: scpctl node list --stale", asked.node);
+    let node = state.find_node(&request.node).map(|node| node.id);
+    let why = || format!("this server knows no node {:?}: scpctl node list --stale", request.node);
     let node = node.ok_or_else(|| LifeError::Invalid { field: "node", why: why() })?;
-    member.finder.set_address(node, look_up(&asked.address, daemon.config.mesh_address).await?);
+    member.finder.set_address(node, look_up(&request.address, daemon.config.mesh_address).await?);
     Ok(Json(serde_json::json!({})))
 }
 
@@ -304,8 +303,9 @@ async fn erase(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalLeft>, Fai
 
 async fn left(daemon: &Daemon) -> Result<Json<LocalLeft>, Failure> {
     let data_dir = daemon.config.data_dir.clone();
-    let found = tokio::task::spawn_blocking(move || crate::identity::erase::remnants(&data_dir)).await;
-    let remnants = found.map_err(anyhow::Error::from).and_then(|found| found).map_err(LifeError::from)?;
+    let search = tokio::task::spawn_blocking(move || crate::identity::erase::remnants(&data_dir));
+    let remnants =
+        search.await.map_err(anyhow::Error::from).and_then(|remnants| remnants).map_err(LifeError::from)?;
     Ok(Json(LocalLeft { remnants }))
 }
 

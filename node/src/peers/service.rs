@@ -102,7 +102,7 @@ impl NodeService {
     }
 
     pub fn file_reader(&self) -> Result<Arc<FileReader>, Refusal> {
-        self.files.load_full().ok_or_else(|| Refusal::new(RefusalKind::Busy, "this node is starting"))
+        self.files.load_full().ok_or_else(starting)
     }
 
     /// Serves other cities from now on.
@@ -125,10 +125,7 @@ impl NodeService {
     }
 
     pub fn backups(&self) -> Result<Arc<Backups>, Refusal> {
-        self.parts
-            .load_full()
-            .ok_or_else(|| Refusal::new(RefusalKind::Busy, "this node is starting"))?
-            .backups()
+        self.parts.load_full().ok_or_else(starting)?.backups()
     }
 
     /// Drops all components.
@@ -235,11 +232,11 @@ impl Parts {
     }
 
     fn vaults(&self) -> Result<Arc<Vaults>, Refusal> {
-        self.vaults.load_full().ok_or_else(|| Refusal::new(RefusalKind::Busy, "this node is starting"))
+        self.vaults.load_full().ok_or_else(starting)
     }
 
     fn backups(&self) -> Result<Arc<Backups>, Refusal> {
-        self.backups.load_full().ok_or_else(|| Refusal::new(RefusalKind::Busy, "this node is starting"))
+        self.backups.load_full().ok_or_else(starting)
     }
 
     async fn backup_password(&self, target: &scp_model::Name) -> Result<Result<String, String>, Refusal> {
@@ -329,10 +326,12 @@ impl Parts {
 
     async fn check_audit(&self) -> Result<AuditCheck, Refusal> {
         let proposer = &self.admitter.proposer;
-        audit::check(self.audit.clone(), proposer.published.state(), proposer.clock.now())
-            .await
-            .inspect(|_| self.audit.iter().for_each(|audit| audit.gaps().acknowledge()))
-            .map_err(failed)
+        let check = audit::check(self.audit.clone(), proposer.published.state(), proposer.clock.now()).await;
+        let check = check.map_err(failed)?;
+        if let Some(archive) = &self.audit {
+            archive.gaps().acknowledge();
+        }
+        Ok(check)
     }
 
     fn app_services(&self, key: scp_model::app::InstanceKey) -> Vec<scp_model::app::service::ServiceFact> {
@@ -476,6 +475,10 @@ impl Parts {
 
         reply.map_err(|error| wire::unreadable(&error))
     }
+}
+
+fn starting() -> Refusal {
+    Refusal::new(RefusalKind::Busy, "this node is starting")
 }
 
 fn failed(error: impl ToString) -> Refusal {

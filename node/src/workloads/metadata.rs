@@ -18,7 +18,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use scp_model::{
     Actor, Command, ResourceId, Subject, VmId,
     command::Amend,
-    network::spec::{FloatingIp, Port},
+    network::spec::FloatingIp,
     resource::annotation::AnnotationChange,
     vm::{PASSWORD_ATTRIBUTE, Vm},
 };
@@ -79,28 +79,21 @@ impl Drop for ConnectionPermit {
 
 /// Answers guests until cancelled.
 pub async fn serve(visits: &mut Visits, proposer: &Proposer, stop: CancellationToken) {
-    let places = ConnectionCounts::default();
+    let counts = ConnectionCounts::default();
     loop {
         let next = tokio::select! {
             next = visits.recv() => next,
             () = stop.cancelled() => return,
         };
         let Some((stream, _, vm)) = next else { return };
-        let Some(place) = places.take(vm) else { continue };
+        let Some(permit) = counts.take(vm) else { continue };
 
         let proposer = proposer.clone();
         tokio::spawn(async move {
-            let _place = place;
+            let _permit = permit;
             let service = service_fn(move |request: Request<Incoming>| {
                 let proposer = proposer.clone();
-                async move {
-                    if request.method() != Method::POST || !is_password(request.uri().path()) {
-                        return Ok::<_, Infallible>(answer(&proposer, vm, &request));
-                    }
-                    let mut response = Response::new(Body::empty());
-                    *response.status_mut() = store_password(&proposer, vm, request.into_body()).await;
-                    Ok(response)
-                }
+                async move { Ok::<_, Infallible>(handle(&proposer, vm, request).await) }
             });
 
             let mut http = hyper::server::conn::http1::Builder::new();
@@ -110,6 +103,16 @@ pub async fn serve(visits: &mut Visits, proposer: &Proposer, stop: CancellationT
             let _ = timeout(CONNECTION_TIME, http.serve_connection(TokioIo::new(stream), service)).await;
         });
     }
+}
+
+async fn handle(proposer: &Proposer, vm: VmId, request: Request<Incoming>) -> Response<Body> {
+    if request.method() != Method::POST || !is_password(request.uri().path()) {
+        return answer(proposer, vm, &request);
+    }
+
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = store_password(proposer, vm, request.into_body()).await;
+    response
 }
 
 fn is_password(path: &str) -> bool {
@@ -213,7 +216,7 @@ fn find(files: &Files, path: &str) -> Option<Found> {
 /// Returns all metadata files of a VM, by path.
 fn files(state: &State, vm: &Vm, user_data: &[u8]) -> Files {
     let mut files = Files::new();
-    let openstack = openstack(state, vm);
+    let openstack = openstack_metadata(state, vm);
     let password = state.annotations(Subject::Vm(vm.id)).attribute(PASSWORD_ATTRIBUTE).unwrap_or_default();
     for version in VERSIONS_OPENSTACK {
         files.insert(format!("openstack/{version}/meta_data.json"), openstack.clone());
@@ -225,10 +228,9 @@ fn files(state: &State, vm: &Vm, user_data: &[u8]) -> Files {
     }
 
     for version in VERSIONS_EC2 {
-        let known = ec2(state, vm);
-        files.extend(
-            known.into_iter().map(|(name, text)| (format!("{version}/meta-data/{name}"), text.into_bytes())),
-        );
+        for (name, text) in ec2_metadata(state, vm) {
+            files.insert(format!("{version}/meta-data/{name}"), text.into_bytes());
+        }
         if !user_data.is_empty() {
             files.insert(format!("{version}/user-data"), user_data.to_vec());
         }
@@ -242,9 +244,9 @@ fn zone(state: &State, vm: &Vm) -> String {
     node.map(|node| node.profile.zone.to_string()).unwrap_or_default()
 }
 
-fn openstack(state: &State, vm: &Vm) -> Vec<u8> {
+fn openstack_metadata(state: &State, vm: &Vm) -> Vec<u8> {
     let keys = vm.spec.ssh_keys.iter().enumerate().map(|(at, key)| (format!("key-{at}"), json!(key)));
-    let known = json!({
+    let metadata = json!({
         "uuid": vm.id.to_string(),
         "name": state.display_name(Subject::Vm(vm.id)),
         "meta": state.annotations(Subject::Vm(vm.id)).metadata,
@@ -254,12 +256,12 @@ fn openstack(state: &State, vm: &Vm) -> Vec<u8> {
         "launch_index": 0,
         "public_keys": keys.collect::<serde_json::Map<_, _>>(),
     });
-    known.to_string().into_bytes()
+    metadata.to_string().into_bytes()
 }
 
-fn ec2(state: &State, vm: &Vm) -> BTreeMap<String, String> {
+fn ec2_metadata(state: &State, vm: &Vm) -> BTreeMap<String, String> {
     let name = vm.spec.name.hostname().to_string();
-    let mut known: BTreeMap<String, String> = [
+    let mut metadata: BTreeMap<String, String> = [
         ("instance-id", vm.id.to_string()),
         ("instance-type", vm.spec.flavor.to_string()),
         ("ami-id", vm.spec.image.to_string()),
@@ -272,19 +274,22 @@ fn ec2(state: &State, vm: &Vm) -> BTreeMap<String, String> {
     .into();
 
     if let Some((id, port)) = state.ports_of(vm.id).next().map(|(port, spec)| (port.id, spec)) {
-        let address =
-            |port: &Port| port.addresses.iter().find(|address| matches!(address, IpAddr::V4(_))).copied();
         let mac = port.mac.unwrap_or_default().map(|byte| format!("{byte:02x}")).join(":");
-        known.insert("mac".into(), mac);
-        known.extend(address(port).map(|at| ("local-ipv4".to_owned(), at.to_string())));
+        metadata.insert("mac".into(), mac);
+        if let Some(address) = port.addresses.iter().find(|address| matches!(address, IpAddr::V4(_))) {
+            metadata.insert("local-ipv4".to_owned(), address.to_string());
+        }
+
         let floating = state.derived.resources.floating_of.get(&id);
         let floating = floating.and_then(|id| state.spec_of::<FloatingIp>(*id)?.address);
-        known.extend(floating.map(|at| ("public-ipv4".to_owned(), at.to_string())));
+        if let Some(address) = floating {
+            metadata.insert("public-ipv4".to_owned(), address.to_string());
+        }
     }
 
     let keys = vm.spec.ssh_keys.iter().enumerate();
-    known.extend(keys.map(|(at, key)| (format!("public-keys/{at}/openssh-key"), key.clone())));
-    known
+    metadata.extend(keys.map(|(at, key)| (format!("public-keys/{at}/openssh-key"), key.clone())));
+    metadata
 }
 
 #[cfg(test)]

@@ -240,12 +240,14 @@ async fn freeze_replica(
     let volumes = volumes.ok_or_else(|| not_found("this server has no volumes; ask another one"))?;
     let frozen = volumes.freeze(lineage(state, volume), (node.id, node.profile.mesh_address.ip())).await;
 
-    frozen.map_err(|error| match error.kind() {
-        io::ErrorKind::ResourceBusy => ClusterError::VolumeBusy,
-        _ if is_being_created(state, volume, node.id) => {
+    frozen.map_err(|error| {
+        if error.kind() == io::ErrorKind::ResourceBusy {
+            ClusterError::VolumeBusy
+        } else if is_being_created(state, volume, node.id) {
             ClusterError::refused(message::volume_is_being_created(volume))
+        } else {
+            ClusterError::NodeUnreachable { node: node.id, why: Text::of(&error) }
         }
-        _ => ClusterError::NodeUnreachable { node: node.id, why: Text::of(&error) },
     })
 }
 

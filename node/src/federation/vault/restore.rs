@@ -57,7 +57,7 @@ fn explained(cause: &Cause, error: impl ToString) -> VaultError {
 }
 
 /// Tolerated skew between the clocks of two cities. If it is larger, the administrator has to pass `--to`.
-const CLOCKS_MS: u64 = 60 * 1000;
+const CLOCK_SKEW_MS_MAX: u64 = 60 * 1000;
 
 /// Rejects a backup that is newer than the state from which this city was restored. That state may have been chosen to
 /// predate an attack, so newer data may be compromised, and a restored object cannot be restored a second time.
@@ -68,7 +68,7 @@ fn fits_restored_state(state: &State, backup: &StoredBackup) -> Result<(), Vault
     });
 
     let Some((backup_of, restored_at)) = restored else { return Ok(()) };
-    if backup.stored_at.since_ms(backup_of) <= CLOCKS_MS || backup.stored_at > restored_at {
+    if backup.stored_at.since_ms(backup_of) <= CLOCK_SKEW_MS_MAX || backup.stored_at > restored_at {
         return Ok(());
     }
 
@@ -172,15 +172,9 @@ impl Run {
                 return None;
             }
 
-            return Some(
-                self.operate(
-                    OperationKind::CityRecovery,
-                    Subject::City,
-                    OperationKind::CityRecovery.to_string(),
-                    json!(choice).to_string(),
-                )
-                .await,
-            );
+            let kind = OperationKind::CityRecovery;
+            let parameters = json!(choice).to_string();
+            return Some(self.operate(kind, Subject::City, kind.to_string(), parameters).await);
         };
 
         let Work::Workflow(work) = &running.work else { return None };

@@ -28,10 +28,10 @@ pub(super) const BACKUP_BYTES_MAX: usize = 4 << 30;
 
 pub(super) async fn backup(
     State(daemon): State<Arc<Daemon>>,
-    Json(asked): Json<LocalBackup>,
+    Json(request): Json<LocalBackup>,
 ) -> Result<impl IntoResponse, Failure> {
     let member = daemon.member().ok_or(LifeError::NoMember)?;
-    if !asked.stale {
+    if !request.stale {
         member.proposer.raft.linearizable().await.map_err(|error| LifeError::Backup {
             why: format!("the city has no quorum: {error}"),
             remedy: "To take what this server has: scpctl backup city FILE --stale".into(),
@@ -39,7 +39,7 @@ pub(super) async fn backup(
     }
 
     let state = member.proposer.published.state();
-    let bytes = backup::encrypted(&state, asked.passphrase).await.map_err(LifeError::from)?;
+    let bytes = backup::encrypted(&state, request.passphrase).await.map_err(LifeError::from)?;
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes))
 }
 
@@ -48,20 +48,21 @@ pub(super) async fn begin_again(
     RawQuery(query): RawQuery,
     body: Bytes,
 ) -> Result<Json<LocalBegunAgain>, Failure> {
-    let line = body.iter().position(|byte| *byte == b'\n').unwrap_or(body.len());
-    let asked: LocalBeginAgain = serde_json::from_slice(&body[..line])
+    // The first line is the request, and the rest is the backup's file.
+    let line_end = body.iter().position(|byte| *byte == b'\n').unwrap_or(body.len());
+    let request: LocalBeginAgain = serde_json::from_slice(&body[..line_end])
         .map_err(|error| LifeError::Invalid { field: "first line", why: error.to_string() })?;
-    let names = names(asked.node_name.clone(), asked.zone.clone())?;
+    let names = names(request.node_name.clone(), request.zone.clone())?;
 
     let read = async {
-        let file = out_of_vault(body.slice((line + 1).min(body.len())..), &asked).await?;
-        backup::read(file, asked.passphrase.clone()).await
+        let file = decrypt_if_from_vault(body.slice((line_end + 1).min(body.len())..), &request).await?;
+        backup::read(file, request.passphrase.clone()).await
     };
 
     let read = read.await;
     let (about, mut state) =
         read.map_err(|bad| LifeError::Backup { why: bad.to_string(), remedy: remedy(&bad) })?;
-    state.keys = keys::of_backup(&daemon, &state.keys, &asked)?;
+    state.keys = keys::of_backup(&daemon, &state.keys, &request)?;
 
     if query.as_deref() == Some(REQUIRE_ENCRYPTION) {
         daemon.require_encryption().await?;
@@ -75,12 +76,12 @@ pub(super) async fn begin_again(
 }
 
 /// Decrypts a backup that a partner city has stored, and leaves any other as it is.
-async fn out_of_vault(file: Bytes, asked: &LocalBeginAgain) -> Result<Bytes, BadBackup> {
+async fn decrypt_if_from_vault(file: Bytes, request: &LocalBeginAgain) -> Result<Bytes, BadBackup> {
     if !file.starts_with(VAULT_BACKUP.as_bytes()) {
         return Ok(file);
     }
 
-    let code = asked.recovery_code.as_deref().and_then(|text| text.parse::<RecoveryCode>().ok());
+    let code = request.recovery_code.as_deref().and_then(|text| text.parse::<RecoveryCode>().ok());
     let seed = code.ok_or(BadBackup::RecoveryCode)?.seed();
     let opened =
         tokio::task::spawn_blocking(move || crypto::open_state(&file[VAULT_BACKUP.len()..], &seed)).await;

@@ -98,8 +98,17 @@ impl MailReplicas {
         proposer: Proposer,
         fresh: watch::Receiver<Option<Instant>>,
     ) -> Self {
-        let (listener, waiting, holders, retained, failed_at, down_since) = Default::default();
-        Self { apps, proposer, fresh, listener, waiting, holders, retained, failed_at, down_since }
+        Self {
+            apps,
+            proposer,
+            fresh,
+            listener: None,
+            waiting: Vec::new(),
+            holders: BTreeMap::new(),
+            retained: BTreeMap::new(),
+            failed_at: BTreeMap::new(),
+            down_since: BTreeMap::new(),
+        }
     }
 
     /// The other nodes that are up, and have a mail queue.
@@ -114,6 +123,7 @@ impl MailReplicas {
             queue.get(id) == Some(&*bytes) && peers.contains(node) && may_hold(state, *node, id.app)
         });
 
+        // Prefer peers that have not failed recently, and among them those in another zone.
         let zone = |node: NodeId| state.nodes.get(&node).map(|node| &node.profile.zone);
         peers
             .sort_by_key(|peer| (self.failed_at.contains_key(peer), zone(*peer) == zone(self.proposer.me())));
@@ -128,7 +138,8 @@ impl MailReplicas {
         for id in due.iter().copied() {
             while let Some(at) = peers.iter().position(|peer| may_hold(state, *peer, id.app)) {
                 let Err(error) = self.copy(id, peers[at]).await else { break };
-                self.failed_at.insert(peers.remove(at), Instant::now());
+                let failed_peer = peers.remove(at);
+                self.failed_at.insert(failed_peer, Instant::now());
                 failure = Some(error.context("queued mail has no replica"));
             }
         }
@@ -240,6 +251,7 @@ impl Service for MailReplicas {
         self.waiting.clear();
         let Some(listener) = &self.listener else { return sleep(INTERVAL).await };
 
+        // Wait for the first connection, then take only those that are pending already.
         let mut patience = INTERVAL;
         while let Ok(accepted) = timeout(patience, listener.accept()).await {
             let Ok((stream, _)) = accepted else { return sleep(INTERVAL).await };

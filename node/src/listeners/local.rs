@@ -329,7 +329,7 @@ fn valid<T, E: std::fmt::Display>(field: &'static str, parsed: Result<T, E>) -> 
     parsed.map_err(|error| LifeError::Invalid { field, why: error.to_string() })
 }
 
-/// Generates a 130-bit password from letters and digits that are hard to confuse.
+/// Generates a 128-bit password from letters and digits that are hard to confuse.
 fn make_password() -> String {
     let bytes: [u8; 16] = rand::random();
     BASE32_NOPAD.encode(&bytes).to_lowercase()

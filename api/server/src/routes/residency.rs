@@ -120,7 +120,7 @@ pub(crate) async fn set_data_class(
         "volume" => resource(Kind::Volume),
         "database" => resource(Kind::Database),
         "app" => resource(Kind::App),
-        _ => return Err(Problem::invalid_field("kind", "is vm, image, volume or database")),
+        _ => return Err(Problem::invalid_field("kind", "is vm, image, volume, database or app")),
     };
 
     let subject = subject.ok_or_else(|| Problem::not_found(&body.kind, &body.name))?;

@@ -1,8 +1,8 @@
 //! Notices writes that have failed on a member's full disk. The engine undoes such a statement and frees its space, often before
 //! the disk is next measured.
 //!
-//! PostgreSQL logs each of these failures. MariaDB logs those of its tables, but reports those of its temporary files, such as a
-//! sort's or a large transaction's, only to the client. The proxy or gateway that passes such an answer on leaves a mark for the member.
+//! PostgreSQL logs each of these failures. MariaDB logs those of its tables and of some temporary files, but reports others
+//! only to the client. The proxy or gateway that passes such an answer on leaves a mark for the member.
 
 use std::{
     fs,
@@ -31,7 +31,7 @@ const NO_SPACE: &str = "28 \"No space left on device\"";
 static LOGGED: LazyLock<Regex> = LazyLock::new(|| {
     let time = r"(?m-u)^\d{4}-\d\d-\d\d +[\d:.]+";
     let postgres = r"(\S+ ){1,2}(ERROR|FATAL|PANIC):  could not (create|extend|write) .*: (No space left on device$|wrote only \d)";
-    let mariadb = r"\d+ \[(ERROR|Warning)\] (InnoDB: .* failed with error 28$|InnoDB: Error number 28 |\S+ Disk (is )?full)";
+    let mariadb = r"\d+ \[(ERROR|Warning)\] (InnoDB: .* failed with error 28$|InnoDB: Error number 28 |\S+ Disk (is |got )?full)";
     Regex::new(&format!("{time} ({postgres}|{mariadb})")).expect("the pattern is valid")
 });
 
@@ -126,6 +126,7 @@ pub(crate) mod tests {
             "13:58:01 8 [ERROR] InnoDB: preallocating 4194304 bytes for file ./a/t.ibd failed with error 28",
             " 3:58:01 8 [ERROR] mariadbd: Disk full (/data/tmp/#sql-1.MAI); waiting for someone to free some space...",
             " 3:58:01 8 [Warning] mariadbd: Disk is full writing './binlog.000001' (Errcode: 28)",
+            r#"13:58:01 8 [ERROR] mariadbd: Disk got full writing '.(temporary)' (Errcode: 28 "No space left on device")"#,
         ] {
             assert!(is_found(line), "{line}");
         }

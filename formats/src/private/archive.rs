@@ -92,7 +92,7 @@ struct Search {
 impl Search {
     fn in_file(&mut self, name: &str, file: &mut dyn ReadSeek) -> io::Result<bool> {
         file.rewind()?;
-        let format = Format::of(&read_head(&mut *file)?);
+        let format = Format::of(&read_head(name, &mut *file)?);
         file.rewind()?;
 
         match format {
@@ -142,7 +142,7 @@ impl Search {
     }
 
     fn in_stream(&mut self, name: &str, stream: &mut dyn Read) -> io::Result<bool> {
-        let head = read_head(&mut *stream)?;
+        let head = read_head(name, &mut *stream)?;
         self.spend(head.len() as u64)?;
 
         let Some(format) = Format::of(&head) else { return Ok(by_content(name, &head).is_some()) };

@@ -25,6 +25,8 @@ use crate::{detect::index::pattern, path};
 
 /// How much of a file is searched for a password.
 const HEAD_BYTES: u64 = 256 << 10;
+/// How much of a page is searched. Its PHP code may follow a long text or embedded images.
+const PAGE_HEAD_BYTES: u64 = 8 << 20;
 /// How much of a file is searched for the marks of a dump or a key. Documents may quote those further down.
 const MARK_CHARACTERS: usize = 2048;
 /// Markers that dump programs write in their first lines.
@@ -99,9 +101,11 @@ pub fn is_public_format(name: &str) -> bool {
 }
 
 /// Reads as much of a file as [`by_content`] and [`is_archive`] need.
-pub fn read_head(file: impl Read) -> io::Result<Vec<u8>> {
+pub fn read_head(name: &str, file: impl Read) -> io::Result<Vec<u8>> {
+    let bytes_max = if is_listed(PAGES, &path::extension(name)) { PAGE_HEAD_BYTES } else { HEAD_BYTES };
+
     let mut head = Vec::new();
-    file.take(HEAD_BYTES).read_to_end(&mut head)?;
+    file.take(bytes_max).read_to_end(&mut head)?;
     Ok(head)
 }
 
@@ -177,7 +181,7 @@ fn has_rows(text: &str) -> bool {
 
 /// Classifies any file by its content.
 pub(crate) fn inspect(name: &str, file: &mut dyn ReadSeek) -> io::Result<Option<Private>> {
-    let head = read_head(&mut *file)?;
+    let head = read_head(name, &mut *file)?;
     Ok(if is_archive(&head) { archive::inspect(name, file) } else { by_content(name, &head) })
 }
 

@@ -1,7 +1,8 @@
 //! Finds passwords in settings, code and commands. Labels of forms, placeholders and computed values are not passwords.
 //!
 //! A value such as `Geheim` or `two words` can be a password or a label, so the rest of its file decides. A nearby
-//! host, user or database shows settings. A key whose value is the word for password shows translations.
+//! host, user or database shows settings. A key whose value is the word for password shows translations,
+//! unless it stands beside a technical host or user.
 
 use std::sync::LazyLock;
 
@@ -21,9 +22,11 @@ const AMBIGUOUS_WORDS: &str = "parol[aăe]|has[łl]o|heslo|geslo|[şs]ifre|κω�
 const LABEL_WORDS: &str = "password|passphrase|passcode|senha|contrasena|clave|(?:zugangs|toegangs)code|geheimzahl|\
     katasandi|密码|密碼|パスワード|비밀번호";
 /// The other parts of a login, as keys and as labels.
-const LOGIN_WORDS: &str = "(?:host|server|servidor|serveur|serwer|port[ao]?|puerto|poort|db|database|datenbank|banco|\
+const LOGIN_WORDS: &str = "(?:host|server|servidor|serveur|serwer|port[ao]?|puerto|poort|smtp|db|database|datenbank|banco|\
     user|login|benutzer|gebruikers?|utilisateur|utilizador|utilizator|usu[aá]rio|utente|u[żz]ytkownik|u[žz]ivatel|\
     kullan[ıi]c[ıi]|bru[kg]er|anv[äa]ndare?)(?:[_-]?na(?:me|am|mn|vn))?";
+/// Names of hosts and users that are no words of a language.
+const TECHNICAL_NAMES: &str = "localhost root db mysql mariadb postgres";
 /// Maximum distance between a password and another part of its login. It spans a few indented lines.
 const NEIGHBOUR_BYTES_MAX: usize = 300;
 const QUOTED_VALUE: &str = r#"(?:'(?P<single>[^'\n]*)'|"(?P<double>[^"\n]*)")(?P<joined>\s*[.+])?"#;
@@ -38,6 +41,10 @@ const ONLY_SETTINGS_NAMES: &str = "config configuration konfiguration appsetting
 const PLAIN_FORMATS: &str =
     "yml yaml properties neon ini cnf conf cfg env sh bash txt dist example sample local";
 const TRANSLATIONS: &str = "locale locales lang langs language languages i18n l10n translations messages";
+/// Codes of languages, after which translations are named. Burmese is told by its script, because `my` is also a word.
+const LANGUAGES: &str = "af am ar az be bg bn br bs ca cs cy da de el en eo es et eu fa fi fo fr fy ga gd gl he hi hr \
+    hu hy id is it ja ka kk ko ku lb lt lv mk ms mt nb nl nn no oc pl pt rm ro ru se sk sl so sq sr sv sw ta th tl tr \
+    uk ur uz vi zh zu";
 /// First words of keys that name a page, a field or a message, as in `forgotPassword`.
 const NOT_SETTINGS: [&str; 14] = [
     "forgot", "reset", "change", "show", "hide", "confirm", "enter", "invalid", "wrong", "label", "error",
@@ -73,8 +80,15 @@ static LOGIN_PART: LazyLock<Regex> = LazyLock::new(|| {
 /// The label of a part of a login, or an example in a form's field.
 static LOGIN_LABEL: LazyLock<Regex> =
     LazyLock::new(|| pattern(&format!("^{LOGIN_WORDS}$|[.]{LOGIN_WORDS}$|e[xj][ae]mpl|beispiel")));
+/// The start or the end of a group of settings, in JSON, code or YAML.
+static GROUP_BOUNDARY: LazyLock<Regex> = LazyLock::new(|| pattern(r"[{}]|:\r?\n"));
 /// A block of PHP. The last one of a file needs no end.
-static PHP_BLOCK: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?s)<\?(?:(?i:php)|=|\s).*?(?:\?>|\z)"));
+static PHP_BLOCK: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(concat!(
+        r"(?is)<\?(?:php|=|\s).*?(?:\?>|\z)",
+        r#"|<script\s+language\s*=\s*['"]?php.*?(?:</script|\z)"#,
+    ))
+});
 /// A connection to a database that states its user.
 static PHP_LOGIN: LazyLock<Regex> =
     LazyLock::new(|| pattern(r#"(?:mysqli?_p?connect|mysqli|PDO)\s*\([^,()]+,\s*['"]\w"#));
@@ -160,7 +174,7 @@ impl Place {
     fn of(name: &str) -> Self {
         let name = name.to_ascii_lowercase();
         let words: Vec<&str> = path::file_name(&name).split(['.', '-', '_']).collect();
-        let is_named_by_language = words[0].len() == 2 && words[0] != "bd" && name.ends_with(".json");
+        let is_named_by_language = is_listed(LANGUAGES, words[0]) && name.ends_with(".json");
 
         if name.split(['/', '_', '.']).any(|part| is_listed(TRANSLATIONS, part)) {
             Self::Translations
@@ -177,7 +191,7 @@ impl Place {
 /// What the value of a password's key looks like by itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Value {
-    /// A value with a digit, such as `Tulip2009`.
+    /// An ASCII value with a digit, such as `Tulip2009`.
     WithDigit,
     /// A value that is rarely a label, such as `tulip`.
     Likely,
@@ -218,7 +232,7 @@ impl Value {
             Some(Self::Prose)
         } else if is_term {
             Some(Self::Term)
-        } else if has_digit {
+        } else if has_digit && value.is_ascii() {
             Some(Self::WithDigit)
         } else {
             Some(Self::Likely)
@@ -237,22 +251,22 @@ enum Neighbours {
 }
 
 impl Neighbours {
-    /// The clearest part of a login near `offset`. `parts` are in the order of their offsets.
-    fn around(offset: usize, parts: &[(usize, Self)]) -> Self {
+    /// The parts of a login near `offset`. `parts` are in the order of their offsets.
+    fn around(offset: usize, parts: &[(usize, Self)]) -> &[(usize, Self)] {
         let first = parts.partition_point(|(start, _)| start + NEIGHBOUR_BYTES_MAX < offset);
-        let near = parts[first..].iter().take_while(|(start, _)| *start <= offset + NEIGHBOUR_BYTES_MAX);
-        near.map(|(_, part)| *part).max().unwrap_or(Self::Absent)
+        let end = parts.partition_point(|(start, _)| *start <= offset + NEIGHBOUR_BYTES_MAX);
+        &parts[first..end]
     }
 
     fn of(value: &str) -> Self {
-        let is_technical = ["localhost", "root"].contains(&value)
-            || value.contains(|letter: char| letter.is_ascii_digit() || "._".contains(letter));
-
+        if is_listed(TECHNICAL_NAMES, value) {
+            return Self::Technical;
+        }
         if is_listed(NOT_PASSWORDS, value) || LOGIN_LABEL.is_match(&value.to_lowercase()) {
             return Self::Absent;
         }
 
-        if is_technical {
+        if value.contains(|letter: char| letter.is_ascii_digit() || "._".contains(letter)) {
             Self::Technical
         } else if value.starts_with(char::is_lowercase) {
             Self::Name
@@ -280,21 +294,30 @@ impl Source<'_> {
         let has_labels = values.iter().any(|(_, value)| *value == Value::Label);
         let parts = self.login_parts();
         values.iter().any(|&(offset, value)| {
-            let neighbours = Neighbours::around(offset, &parts);
+            let near = Neighbours::around(offset, &parts);
+            let neighbours = near.iter().map(|(_, part)| *part).max().unwrap_or(Neighbours::Absent);
             let has_login = neighbours != Neighbours::Absent;
 
             match (self.place, value) {
-                (_, Value::Label) | (Place::Translations, Value::Prose) => false,
-                (Place::Translations, Value::WithDigit) => !has_labels && has_login,
+                (Place::Translations, Value::Label | Value::Prose) => false,
+                (Place::Translations, Value::WithDigit) => !has_labels,
                 (Place::Translations, Value::Likely | Value::Term) => {
                     !has_labels && neighbours == Neighbours::Technical
                 }
                 (Place::Settings | Place::Other, Value::WithDigit | Value::Likely) => true,
                 (Place::Settings | Place::Other, Value::Term) => !has_labels || has_login,
+                (Place::Settings | Place::Other, Value::Label) => near
+                    .iter()
+                    .any(|&(start, part)| part == Neighbours::Technical && self.is_one_group(start, offset)),
                 (Place::Settings, Value::Prose) => !has_labels,
                 (Place::Other, Value::Prose) => !has_labels && has_login,
             }
         })
+    }
+
+    /// Whether two offsets are in the same group of settings. Labels usually have a group of their own.
+    fn is_one_group(&self, one: usize, other: usize) -> bool {
+        !GROUP_BOUNDARY.is_match(&self.text[one.min(other)..one.max(other)])
     }
 
     /// The possible passwords, with their offsets.

@@ -179,7 +179,7 @@ impl<'a> Review<'a> {
             return Ok(verdict);
         }
         let mut content = file.content.open()?;
-        let head = read_head(&mut content)?;
+        let head = read_head(name, &mut content)?;
         let extension = path::extension(name);
         let is_sql_with_rows = || extension == "sql" && has_rows(&decode_lossy(&head));
 

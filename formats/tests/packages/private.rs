@@ -155,6 +155,17 @@ fn a_password_that_looks_like_a_label_is_told_by_the_rest_of_its_file() {
         ("wp-config.json", r#"{"password": "tulip"}"#),
         ("my.json", r#"{"user": "portal", "password": "Tulip2009"}"#),
         ("messages/smtp.json", r#"{"host": "mail.town.pt", "kennwort": "Geheim"}"#),
+        ("s3.json", r#"{"user": "town", "password": "tulipgarden"}"#),
+        ("ad.json", r#"{"user": "town", "password": "tulipgarden"}"#),
+        ("my.json", r#"{"user": "town", "password": "tulipgarden"}"#),
+        ("pw.json", r#"{"password": "Tulip2009"}"#),
+        ("it.json", r#"{"password": "Tulip2009"}"#),
+        ("de.json", r#"{"server": "db", "benutzer": "town", "kennwort": "Geheim"}"#),
+        ("messages/config.json", r#"{"smtp": "mail.town.de", "password": "Tulip2009"}"#),
+        ("messages/config.json", r#"{"smtp": "mail.town.de", "password": "tulip"}"#),
+        ("config.json", r#"{"host": "localhost", "user": "town", "password": "Mein Passwort 2009"}"#),
+        ("a.json", r#"{"host": "db", "user": "town", "password": "Κωδικός"}"#),
+        ("a.yml", "db:\n  password: Passwort\n  host: localhost\n"),
     ];
     let public = [
         ("texte.json", r#"{"password": "Passwort"}"#),
@@ -167,6 +178,10 @@ fn a_password_that_looks_like_a_label_is_told_by_the_rest_of_its_file() {
         ("de.json", r#"{"benutzer": "Name", "kennwort": "Losung"}"#),
         ("en.json", r#"{"password": "Password", "hints": {"user": "j.doe", "password": "secret123"}}"#),
         ("locales/sw.json", r#"{"user": "mtumiaji", "password": "nenosiri"}"#),
+        ("my.json", r#"{"user": "အသုံးပြုသူ", "password": "စကားဝှက်"}"#),
+        ("zh.json", r#"{"password": "至少8位"}"#),
+        ("el.json", r#"{"host": "smtp.town.gr", "password": "Κωδικός"}"#),
+        ("a.yml", "host: api.town.de\nlabels:\n  password: Passwort\n"),
         ("slovnik.json", r#"[{"heslo": "dum", "strana": 12}, {"heslo": "les", "export": 1}]"#),
     ];
 
@@ -178,8 +193,16 @@ fn a_password_that_looks_like_a_label_is_told_by_the_rest_of_its_file() {
 #[test]
 fn a_requested_page_is_private_only_by_its_own_php() {
     let login = r#"<p><?php $password = "tulip"; ?>"#;
-    let private = [("a.html", login), ("A.HTM", login), ("a.shtml", login), ("a.tpl", login)];
+    let private = [
+        ("a.html", login),
+        ("A.HTM", login),
+        ("a.shtml", login),
+        ("a.tpl", login),
+        ("a.html", r#"<script language="php">mysql_connect("localhost","town","x")</script>"#),
+        ("a.html", r#"<SCRIPT LANGUAGE=PHP>$password = "tulip";"#),
+    ];
     let public = [
+        ("a.html", r#"<script language="php">echo 1;</script><code>$password = "tulip";</code>"#),
         ("a.html", r#"<pre>&lt;?php $password = "tulip"; ?&gt;</pre>"#),
         ("a.html", r#"<?xml version="1.0"?><code>$password = "tulip";</code>"#),
         ("a.html", "<?php include 'top.html'; ?>"),
@@ -201,6 +224,7 @@ fn a_page_with_a_login_in_php_is_private_unless_it_is_run() {
         (r#"put p/a.htm '<p><? mysql_connect("db", "root", ""); ?>'"#, "denied: [a.htm, old.html]"),
         (r#"put p/a.html '<pre>&lt;?php $pw = "tulip"; ?&gt;</pre>'"#, "denied: [old.html]"),
         (r#"put p/a.html '<p><?php echo 1; ?><code>$pw = "tulip";</code>'"#, "denied: [old.html]"),
+        ("seq 100000 | cat - p/old.html > p/long.html", "denied: [long.html, old.html]"),
         ("put p/.htaccess 'AddType application/x-httpd-php .html'", "denied: []"),
         (r"put p/.htaccess '<Files *.html>\nSetHandler application/x-httpd-php\n</Files>'", "denied: []"),
         ("zip -qj p/a.zip p/old.html; gzip -k p/old.html", "denied: [a.zip, old.html, old.html.gz]"),

@@ -177,7 +177,7 @@ impl Guard {
         let own_file = file.clone();
         let own_name = name.clone();
         let classify = move || {
-            let head = read_head(own_file.file())?;
+            let head = read_head(&own_name, own_file.file())?;
             io::Result::Ok((!is_archive(&head)).then(|| by_content(&own_name, &head).is_some()))
         };
         let is_private = match spawn_blocking(classify).await?? {

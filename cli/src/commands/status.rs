@@ -89,32 +89,7 @@ pub async fn say(app: &App) {
 
 pub fn render(status: &v1::Status, nodes: &[v1::Node]) -> String {
     let mut text = format!("{}\n\n", clean(&status.sentence));
-    let vms = &status.vms;
-    let moving = vms.pending + vms.bound + vms.starting + vms.stopping + vms.deleting;
-    let mut parts = vec![format!("{} running", vms.running)];
-    for (number, what) in [
-        (moving, "in progress"),
-        (vms.stopped, "stopped"),
-        (vms.crashed, "crashed"),
-        (vms.unknown, "unknown (server down)"),
-    ] {
-        if number > 0 {
-            parts.push(format!("{number} {what}"));
-        }
-    }
-
-    let leader = status.leader.as_ref().map(|id| name_of(status, id)).unwrap_or("none".into());
-    text.push_str(&clean(&format!(
-        "City {} ({}), leader {leader}, term {}, index {}. VMs: {}. Memory: {} of {} allocated{}.\n",
-        status.city,
-        status.country,
-        status.term,
-        status.applied_index,
-        parts.join(", "),
-        mib(status.allocated.memory_mib),
-        mib(status.offered.memory_mib),
-        overcommitted(status.overcommit.as_ref()),
-    )));
+    text.push_str(&clean(&city_line(status)));
 
     if let Some(encryption) = status.tunnel_encryption {
         text.push_str(&format!("Tunnels between servers: {}.\n", network_encryption::state(encryption)));
@@ -154,6 +129,40 @@ pub fn render(status: &v1::Status, nodes: &[v1::Node]) -> String {
     }
 
     text
+}
+
+fn city_line(status: &v1::Status) -> String {
+    // A caller who may not see nodes gets no leader's name, and zeros for the VMs and the memory.
+    if status.nodes.is_empty() {
+        return format!("City {} ({}).\n", status.city, status.country);
+    }
+
+    let vms = &status.vms;
+    let moving = vms.pending + vms.bound + vms.starting + vms.stopping + vms.deleting;
+    let mut parts = vec![format!("{} running", vms.running)];
+    for (number, what) in [
+        (moving, "in progress"),
+        (vms.stopped, "stopped"),
+        (vms.crashed, "crashed"),
+        (vms.unknown, "unknown (server down)"),
+    ] {
+        if number > 0 {
+            parts.push(format!("{number} {what}"));
+        }
+    }
+
+    let leader = status.leader.as_ref().map(|id| name_of(status, id)).unwrap_or("none".into());
+    format!(
+        "City {} ({}), leader {leader}, term {}, index {}. VMs: {}. Memory: {} of {} allocated{}.\n",
+        status.city,
+        status.country,
+        status.term,
+        status.applied_index,
+        parts.join(", "),
+        mib(status.allocated.memory_mib),
+        mib(status.offered.memory_mib),
+        overcommitted(status.overcommit.as_ref()),
+    )
 }
 
 /// Formats the overcommit ratios, if the user may see them.
@@ -256,6 +265,12 @@ mod tests {
              Warning: n2 is down\n\
              \x20 Remedy: bring it back\n"
         );
+    }
+
+    #[test]
+    fn a_member_sees_nothing_of_the_nodes() {
+        let status = v1::Status { nodes: Vec::new(), warnings: Vec::new(), ..example() };
+        assert_eq!(render(&status, &[]), format!("{}\n\nCity lisboa (PT).\n", status.sentence));
     }
 
     #[test]

@@ -317,6 +317,7 @@ scp_model::catalogue! {
     vm_failed_times_in_row(name, value, why) = "VM {name} failed {value} times in a row; last error: {why}";
     see_where_why() = "See where it is and why";
     stays(kind, value, detail) = "{kind} {value} stays: {detail}";
+    only_when_server_is_off(why) = "only when its server is off: {why}";
     drain_cannot_end(name, detail) = "the drain of {name} cannot end: {detail}";
     free_capacity_elsewhere_or_end() = "Free capacity elsewhere, or end the drain";
 }

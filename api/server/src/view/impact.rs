@@ -1,21 +1,33 @@
 //! Words the impact of a server's departure: the services, their causes, and the commands that prevent a stop.
 
-use std::fmt::Display;
+use std::{collections::BTreeSet, fmt::Display};
 
 use scp_api_core::view::{Names, node_reference};
 use scp_model::{
-    Kind, ResourceId, ResourceKey, Subject, Text,
+    Kind, ResourceId, ResourceKey, Subject, Text, Unit,
     health::impact::{Cause, Effect, Impact, Pause, Remedy},
     message, texts as terms,
 };
 use scp_state::State;
 
-use crate::v1::{self, EffectCause, ServiceEffect};
+use crate::{
+    texts,
+    v1::{self, EffectCause, ServiceEffect},
+};
 
 /// The affected services: first those that stop, and the causes before their consequences.
 pub(super) fn affected(state: &State, impact: &Impact, names: Names) -> Vec<v1::AffectedService> {
+    let units = impact.staying.iter().map(|staying| staying.unit);
+    let staying: BTreeSet<Subject> =
+        units.filter(|unit| !matches!(unit, Unit::Replica(_))).map(Unit::subject).collect();
+
     let describe = |(service, effect): (&Subject, &Effect)| {
         let (cause, why) = match effect {
+            // What a drain cannot move keeps running, and fails over only when its server is off.
+            Effect::Pauses(pause @ (Pause::Restart | Pause::NewPrimary)) if staying.contains(service) => {
+                let (cause, why) = why_it_pauses(state, *pause, names);
+                (cause, texts::only_when_server_is_off(&why).into())
+            }
             Effect::Pauses(pause) => why_it_pauses(state, *pause, names),
             Effect::Stops(stop) => why_it_stops(state, &stop.cause, names),
         };

@@ -89,6 +89,7 @@ pub(crate) async fn status(
         services,
         without_outside_backup: view::without_outside_backup(state, &folders, cluster.now(), is_visible),
         names,
+        namesakes: view::Namesakes::among(state, |project| is_visible(Some(project))),
         servers_there,
         copies: cluster.copies(),
         live: cluster.live_nodes(),

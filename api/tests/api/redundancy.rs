@@ -122,6 +122,60 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
     );
 }
 
+#[tokio::test]
+async fn namesakes_are_told_apart_only_for_those_who_see_both() {
+    let (city, [node, ..]) = three().await;
+    crate::apps::report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
+    let database = |name: &str| json!({ "name": name, "engine": "mysql", "members": 1, "password": "a long password of it" });
+    let id = create(&city, "/v1/databases", database("pg")).await;
+    create(&city, "/v1/databases", database("my")).await;
+    let consistent = city.cluster.state.lock().expect("no panic").clone();
+    let fill_disk = || {
+        let member = Member {
+            phase: MemberPhase::Serving,
+            message: Some("its disk is full: scpctl db resize pg --storage 1024MiB".into()),
+            ..Member::new(Epoch(1), city.cluster.snapshot().time)
+        };
+        let mut state = city.cluster.state.lock().expect("no panic");
+        let status = state.storage.databases.get_mut(&id).expect("it was created");
+        (status.primary, status.members) = (Some(node), [(node, member)].into_iter().collect());
+        state.derived.seats.extend([(node, Unit::Member(id))]);
+    };
+    fill_disk();
+
+    let key = format!("database_needs_help:{id}");
+    let alone = warning(&city, &key).await;
+    assert_eq!(alone["message"], "database pg: its disk is full: scpctl db resize pg --storage 1024MiB");
+    assert_eq!(alone["remedy"], "See its members: scpctl db show pg");
+    let before = city.get("member", "/v1/status").await.ok();
+
+    // A command checks the state's invariants, which the planted member breaks.
+    *city.cluster.state.lock().expect("no panic") = consistent;
+    let mut namesake = database("pg");
+    namesake["project"] = json!("other");
+    city.post("admin", "/v1/databases", namesake).await.ok();
+    fill_disk();
+    let apart = warning(&city, &key).await;
+    let message =
+        format!("database pg in project default: its disk is full: scpctl db resize {id} --storage 1024MiB");
+    assert_eq!(apart["message"], message);
+    assert_eq!(apart["remedy"], format!("See its members: scpctl db show {id}"));
+    let notes = city.get("admin", "/v1/status").await.ok()["notes"].to_string();
+    assert!(notes.contains("pg in project other"), "{notes}");
+
+    let after = city.get("member", "/v1/status").await.ok();
+    assert_eq!(after["warnings"], before["warnings"]);
+    let notes = after["notes"].to_string();
+    assert!(notes.contains("2 databases: pg, my") || notes.contains("2 databases: my, pg"), "{notes}");
+
+    let alerts =
+        scp_server::seen_here(&*city.cluster, scp_backend::probe::Recency::Minute).await.expect("it answers");
+    let for_city = alerts.warnings.iter().find(|warning| warning.id == key).expect("the disk is full");
+    let for_project = for_city.for_project.as_ref().expect("it has a namesake");
+    assert_eq!(for_city.message, message);
+    assert_eq!(alone["message"], for_project.message.as_str());
+}
+
 /// Creates an encrypted city of three servers, each with a share of the city's secret, in which one project has a key.
 pub(crate) async fn encrypted() -> (FakeCity, [NodeId; 3]) {
     let (city, nodes) = three().await;

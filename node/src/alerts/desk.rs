@@ -21,6 +21,10 @@ pub fn is_speaker(status: &v1::Status) -> bool {
 pub fn situation(status: &v1::Status, project: Option<ProjectId>) -> Situation<'_> {
     let project = project.map(|id| id.to_string());
     let warnings = status.warnings.iter().filter(|warning| project.is_none() || warning.project == project);
+    let warnings = warnings.map(|warning| match &warning.for_project {
+        Some(own) if project.is_some() => &**own,
+        _ => warning,
+    });
     let problems = status.services.iter().flat_map(|services| &services.problems);
     Situation {
         warnings: warnings.collect(),
@@ -129,5 +133,16 @@ mod tests {
     #[test]
     fn a_project_learns_only_of_its_own_warnings() {
         assert_eq!(first_notice(Some(ProjectId::from_u128(1))).text, "ours is so");
+    }
+
+    #[test]
+    fn a_project_learns_of_no_namesake() {
+        let mut status = status(Health::Degraded);
+        let own = status.warnings[1].clone();
+        status.warnings[1].for_project = Some(Box::new(own));
+        status.warnings[1].message = "ours in project library is so".into();
+
+        assert_eq!(situation(&status, None).warnings[1].message, "ours in project library is so");
+        assert_eq!(situation(&status, Some(ProjectId::from_u128(1))).warnings[0].message, "ours is so");
     }
 }

@@ -70,8 +70,13 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
 fn any_logins(call: &Call) -> Vec<v1::Warning> {
     let sees_all = call.allowed(Action::NodeRead, Scope::City);
     let is_own = |project| call.allowed(Action::VmRead, Scope::Project(project));
-    let apps: Vec<_> =
-        call.state.apps().filter(|app| sees_all || app.resource.project.is_some_and(is_own)).collect();
+    let open = call.state.apps().filter(|app| app.observed_bindings().next().is_some());
+    let apps: Vec<_> = open.filter(|app| sees_all || app.resource.project.is_some_and(is_own)).collect();
+    if apps.is_empty() {
+        return Vec::new();
+    }
+
+    let namesakes = view::Namesakes::among(&call.state, |project| sees_all || is_own(project));
     let names = if sees_all { call.names() } else { Names::Told };
-    view::app_logins::any_login_warnings(&call.state, &apps, names)
+    view::app_logins::any_login_warnings(&call.state, &apps, names, &namesakes)
 }

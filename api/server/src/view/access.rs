@@ -7,7 +7,10 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::warnings::{WARNINGS_EACH, Warnings};
+use super::{
+    namesakes::Naming,
+    warnings::{WARNINGS_EACH, Warnings},
+};
 use crate::{texts, v1};
 
 /// Warns of long-lived tokens that are about to expire, because people forget them. Short-lived tokens are
@@ -32,8 +35,8 @@ fn warn_of_expiring_tokens(state: &State, names: Names, out: &mut Warnings) {
     }
 }
 
-pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
-    warn_of_expiring_tokens(state, names, out);
+pub(super) fn warn(state: &State, names: Naming<'_>, out: &mut Warnings) {
+    warn_of_expiring_tokens(state, names.shown, out);
     for (token, server) in state.applicants().take(WARNINGS_EACH) {
         let message = texts::server_waits_for_administrator_approval(&server.name);
         let approve =

@@ -1,14 +1,14 @@
 //! Warnings about alert addresses that receive nothing.
 
-use scp_api_core::view::{Names, project_reference};
+use scp_api_core::view::project_reference;
 use scp_backend::Contact;
 use scp_model::{Kind, ResourceKey, message};
 use scp_state::State;
 
-use super::{status::Seen, warnings::Warnings};
+use super::{namesakes::Naming, status::Seen, warnings::Warnings};
 use crate::texts;
 
-pub(super) fn warn(state: &State, seen: &Seen, names: Names, out: &mut Warnings) {
+pub(super) fn warn(state: &State, seen: &Seen, names: Naming<'_>, out: &mut Warnings) {
     let standings = seen.contacts.values().filter_map(|contact| match contact {
         Contact::Answers(standing) => standing.as_ref(),
         Contact::Silent(_) => None,
@@ -26,8 +26,10 @@ pub(super) fn warn(state: &State, seen: &Seen, names: Names, out: &mut Warnings)
 
     for alert in state.resources_of(Kind::Alert).filter(|alert| state.is_alert_paused(alert)) {
         let Some(project) = alert.project else { continue };
-        let message =
-            message::alert_paused(names.of(&alert.name, alert.id), project_reference(state, project).name);
+        let message = message::alert_paused(
+            names.shown.of(&alert.name, alert.id),
+            project_reference(state, project).name,
+        );
         let remedy = texts::remove_paused_alert().colon(&format!("scpctl alert remove {}", alert.id));
         out.add_coded("alert_paused", &message, &remedy).about(alert.id).of_project(alert.project);
     }

@@ -6,7 +6,10 @@ use scp_api_core::view::Names;
 use scp_model::{Kind, Level, Timestamp, app::logins::UnknownAttempt, texts as terms};
 use scp_state::{State, apps::AppRecord};
 
-use super::app::reference;
+use super::{
+    app::reference,
+    namesakes::{Namesakes, Naming},
+};
 use crate::{texts, v1};
 
 /// How long a refused login is shown.
@@ -63,9 +66,15 @@ pub(super) fn unknown_logins(state: &State, app: AppRecord<'_>) -> Vec<String> {
 }
 
 /// The warnings of `status` about bindings that still accept any login, as release 0.4 did by default.
-pub(crate) fn any_login_warnings(state: &State, apps: &[AppRecord<'_>], names: Names) -> Vec<v1::Warning> {
+pub(crate) fn any_login_warnings(
+    state: &State,
+    apps: &[AppRecord<'_>],
+    names: Names,
+    namesakes: &Namesakes,
+) -> Vec<v1::Warning> {
     const CODE: &str = "any_login_accepted";
 
+    let naming = Naming::new(names, namesakes);
     let mut warnings = Vec::new();
     if state.level >= Level::FIFTH {
         for app in apps.iter() {
@@ -79,7 +88,12 @@ pub(crate) fn any_login_warnings(state: &State, apps: &[AppRecord<'_>], names: N
                     Names::Withheld => (id.to_string(), binding.database.to_string()),
                 };
 
-                let command = format!("scpctl app bind {name} {database} --any-login=false");
+                let command = if naming.has_namesake(id) || naming.has_namesake(binding.database) {
+                    format!("scpctl app bind {id} {} --any-login=false", binding.database)
+                } else {
+                    format!("scpctl app bind {name} {database} --any-login=false")
+                };
+                let name = naming.with_project(name, id);
                 warnings.push(v1::Warning {
                     code: CODE.into(),
                     message: terms::named_app(&name).colon(&texts::login_any_accepted(&database)),

@@ -3,7 +3,6 @@
 use std::fmt::Display;
 
 use scp_api_core::view::{
-    Names,
     app::{degraded, healthy, why_unavailable},
     node_reference,
     verdict::certificate_replacement,
@@ -18,7 +17,10 @@ use scp_model::{
 use scp_state::{State, apps::AppRecord};
 use serde_json::{Value, json};
 
-use super::warnings::{WARNINGS_EACH, Warnings};
+use super::{
+    namesakes::Naming,
+    warnings::{WARNINGS_EACH, Warnings},
+};
 use crate::{texts, v1};
 
 /// Time within which a service is expected to recover. Replacing an instance takes seconds.
@@ -84,7 +86,7 @@ pub(super) fn details(event: &AppEvent) -> Value {
     }
 }
 
-pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
+pub(super) fn warn(state: &State, names: Naming<'_>, out: &mut Warnings) {
     let running = || state.apps().filter(|app| app.spec.power == Power::Running);
     let short = running()
         .filter(|app| app.status.live.is_some() && healthy(state, *app) < usize::from(app.status.wanted));
@@ -97,7 +99,8 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         running().filter_map(|app| Some((app.resource, degraded(app)?))).take(WARNINGS_EACH)
     {
         let name = names.of(&resource.name, resource.id);
-        let remedy = format!("See its services: scpctl app show {name}");
+        let remedy =
+            format!("See its services: scpctl app show {}", names.argument(&resource.name, resource.id));
         let message = scp_model::message::app_service_down(name, names.words(&why));
         out.add_coded("app_degraded", &message, &remedy).about(resource.id).of_project(resource.project);
     }
@@ -120,7 +123,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
                     texts::see_or_replace().colon(&"scpctl certificate console")
                 }
                 true => texts::see_routes_certificates().colon(&"scpctl certificate list"),
-                false => certificate_replacement(&certificate.host, resource.project, names),
+                false => certificate_replacement(&certificate.host, resource.project, names.shown),
             };
 
             let added =
@@ -161,7 +164,7 @@ fn is_lasting(state: &State, app: AppRecord<'_>) -> bool {
     healthy(state, app) > 0 && (is_old || app.status.failures.is_some())
 }
 
-fn warn_of_app(state: &State, app: AppRecord<'_>, names: Names, out: &mut Warnings) {
+fn warn_of_app(state: &State, app: AppRecord<'_>, names: Naming<'_>, out: &mut Warnings) {
     let id = app.resource.id;
     let healthy = healthy(state, app);
     let wanted = app.status.wanted;
@@ -172,7 +175,8 @@ fn warn_of_app(state: &State, app: AppRecord<'_>, names: Names, out: &mut Warnin
         None => shortage,
     };
 
-    let remedy = terms::see_why().colon(&format!("scpctl app explain {name}"));
+    let argument = names.argument(&app.resource.name, id);
+    let remedy = terms::see_why().colon(&format!("scpctl app explain {argument}"));
     out.add("app_degraded", message, remedy).about(id).of_project(app.resource.project);
 }
 

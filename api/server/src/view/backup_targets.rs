@@ -22,7 +22,10 @@ use scp_state::{
     titled,
 };
 
-use super::warnings::{WARNINGS_EACH, Warnings, named};
+use super::{
+    namesakes::Naming,
+    warnings::{WARNINGS_EACH, Warnings, named},
+};
 use crate::{health::duration_ms, texts, v1};
 
 /// How long the servers get to reach a newly added target, as in a rebuilt city, before a warning is raised.
@@ -44,7 +47,7 @@ struct TargetView<'a> {
     name: &'a Name,
     target: &'a BackupTarget,
     items: Vec<ItemStanding>,
-    names: Names,
+    names: Naming<'a>,
     now: Timestamp,
 }
 
@@ -55,6 +58,7 @@ pub(crate) fn target(
     names: Names,
     now: Timestamp,
 ) -> v1::BackupTarget {
+    let names = Naming::plain(names);
     let view = TargetView { state, name, target, items: state.backup_standings(name, now), names, now };
     let settings = &target.settings;
     let mut warnings = Warnings::default();
@@ -161,7 +165,7 @@ impl TargetView<'_> {
     }
 
     fn title(&self, subject: Subject) -> String {
-        title(self.state, subject, self.names)
+        self.names.with_project(title(self.state, subject, self.names.shown), subject.id())
     }
 
     /// Whether the repository's damage affects only older backups: a repair has identified the broken
@@ -372,7 +376,7 @@ impl TargetView<'_> {
     }
 }
 
-pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnings) {
+pub(super) fn warn(state: &State, now: Timestamp, names: Naming<'_>, out: &mut Warnings) {
     let targets = &state.backups.targets;
     if let Some(target) = &state.backups.lineage.recovery {
         let give_up =
@@ -392,7 +396,7 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
             && targets.keys().all(|target| state.bars_from_target(&key(target), now).is_some())
     });
 
-    let left_out: Vec<String> = left_out.map(|id| title(state, Subject::Project(id), names)).collect();
+    let left_out: Vec<String> = left_out.map(|id| title(state, Subject::Project(id), names.shown)).collect();
     if !left_out.is_empty() {
         let remedy = terms::see_why().colon(&format!("scpctl backup target show {first}"));
         out.add_coded("backup_project_left_out", &message::projects_left_out(named(&left_out)), &remedy);

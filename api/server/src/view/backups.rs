@@ -1,13 +1,15 @@
 //! Warnings about volumes with missing backups, and about schedules with an old key.
 
-use scp_api_core::view::Names;
 use scp_model::{backup::schedule::BackupSchedule, message};
 use scp_state::State;
 
-use super::warnings::{WARNINGS_EACH, Warnings};
+use super::{
+    namesakes::Naming,
+    warnings::{WARNINGS_EACH, Warnings},
+};
 use crate::texts;
 
-pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
+pub(super) fn warn(state: &State, names: Naming<'_>, out: &mut Warnings) {
     let mut missing = Vec::new();
     for (resource, schedule) in state.each::<BackupSchedule>() {
         let volumes = state.volumes_to_save(resource.project, schedule).map(|(volume, _)| volume);
@@ -32,7 +34,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
             None => texts::volume_has_no_backup_yet(&of, &why),
         };
 
-        let schedule = names.of(&resource.name, resource.id);
+        let schedule = names.argument(&resource.name, resource.id);
         let remedy = texts::fix_then().colon(&format!("scpctl backup run {schedule}"));
         out.add("backup_missing", message, remedy).about(volume.id);
     }

@@ -1,6 +1,5 @@
 //! Warnings about nodes that count as up but do not respond, do not follow the leader, or fail at their work.
 
-use scp_api_core::view::Names;
 use scp_backend::{Contact, ServiceHealth, Standing, UNLOCK_SERVICE};
 use scp_model::{
     Kind, ProjectId, ResourceKey, Timestamp, Unit,
@@ -12,6 +11,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
+    namesakes::Naming,
     status::{Quorum, Seen},
     warnings::{Noun, WARNINGS_EACH, Warnings, may_be_off, plural},
 };
@@ -38,14 +38,14 @@ pub(super) fn warn(state: &State, quorum: Quorum, seen: &Seen, out: &mut Warning
                     starts_guests(name, out);
                 }
                 super::encryption::warn(state, seen, name, standing, out);
-                failures(state, name, standing, seen.names, out);
+                failures(state, name, standing, seen.naming(), out);
             }
         }
     }
 }
 
 /// Warns of what keeps failing on a node, except for failures caused by its lack of the encryption keys.
-fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &mut Warnings) {
+fn failures(state: &State, node: &str, standing: &Standing, names: Naming<'_>, out: &mut Warnings) {
     let is_locked = standing.keys.is_locked;
     for service in &standing.failing_services {
         let needs_key = NEED_KEYS.contains(&service.name.as_str());
@@ -98,7 +98,7 @@ fn temporary_files_stopped(
     state: &State,
     node: &str,
     service: &ServiceHealth,
-    names: Names,
+    names: Naming<'_>,
     out: &mut Warnings,
 ) {
     let id = service.error.as_deref().and_then(|id| id.parse::<ProjectId>().ok());
@@ -145,19 +145,21 @@ fn follows(node: &Node, standing: &Standing, seen: &Seen, out: &mut Warnings) {
 
 /// Warns of an op that keeps failing on a node. VMs and databases are skipped, because they report their own
 /// failures.
-fn fails(state: &State, node: &str, failing: &Failing, names: Names, out: &mut Warnings) {
+fn fails(state: &State, node: &str, failing: &Failing, names: Naming<'_>, out: &mut Warnings) {
     let Failing { subject, tries, why } = failing;
     let volume = |id| state.resources.get(&ResourceKey { kind: Kind::Volume, id });
     let (id, what, remedy) = match subject {
         OpSubject::Image(id) => {
             let Some(image) = state.compute.images.get(id) else { return };
             let name = names.of(&image.name, image.id);
-            (id.to_string(), terms::named_image(&name), format!("scpctl image show {name}"))
+            let argument = names.argument(&image.name, image.id);
+            (id.to_string(), terms::named_image(&name), format!("scpctl image show {argument}"))
         }
         OpSubject::Unit(Unit::Replica(id) | Unit::Head(id)) => {
             let Some(volume) = volume(*id) else { return };
             let name = names.of(&volume.name, volume.id);
-            (id.to_string(), terms::named_volume(&name), format!("scpctl volume show {name}"))
+            let argument = names.argument(&volume.name, volume.id);
+            (id.to_string(), terms::named_volume(&name), format!("scpctl volume show {argument}"))
         }
         OpSubject::Unit(Unit::Vm(_) | Unit::Member(_) | Unit::Instance(_)) => return,
         OpSubject::Disk(id) => {

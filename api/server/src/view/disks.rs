@@ -92,10 +92,10 @@ fn unavailable_volumes(state: &State, seen: &Seen, out: &mut Warnings) {
     let mut needed = BTreeSet::new();
     for volume in state.resources_of(Kind::Volume).filter(|volume| state.data_loss(volume.id).is_none()) {
         match copies(state, volume) {
-            Copies::Gone => gone.push(seen.names.of(&volume.name, volume.id)),
+            Copies::Gone => gone.push(seen.naming().of(&volume.name, volume.id)),
             Copies::Usable => {}
             Copies::Unreachable => {
-                unreachable.push(seen.names.of(&volume.name, volume.id));
+                unreachable.push(seen.naming().of(&volume.name, volume.id));
                 needed.extend(
                     state.storage.volumes.get(&volume.id).into_iter().flat_map(|volume| volume.in_sync()),
                 );
@@ -124,11 +124,12 @@ fn unavailable_volumes(state: &State, seen: &Seen, out: &mut Warnings) {
 fn file_disks(state: &State, seen: &Seen, out: &mut Warnings) {
     if !state.compute.file_disks.is_empty() {
         let count = plural(state.compute.file_disks.len() as u64, Noun::Vm);
-        let vms = state.compute.file_disks.iter().filter_map(|vm| state.compute.vms.get(vm));
-        let names: Vec<String> = vms.map(|vm| seen.names.of(&vm.spec.name, vm.id)).collect();
+        let vms: Vec<_> =
+            state.compute.file_disks.iter().filter_map(|vm| state.compute.vms.get(vm)).collect();
+        let names: Vec<String> = vms.iter().map(|vm| seen.naming().of(&vm.spec.name, vm.id)).collect();
         let message = texts::earlier_release_with_disk_on(&count, &named(&names));
 
-        let first = names.first().map_or("", String::as_str);
+        let first = vms.first().map(|vm| seen.naming().argument(&vm.spec.name, vm.id)).unwrap_or_default();
         let remedy = texts::disk_becomes_volume_when_starts()
             .colon(&format!("scpctl vm stop {first} --wait && scpctl vm start {first}"));
         out.add("disk_on_one_server", message, remedy);
@@ -138,7 +139,7 @@ fn file_disks(state: &State, seen: &Seen, out: &mut Warnings) {
 fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
     for (resource, san) in state.on_one_san().take(WARNINGS_EACH) {
         let kind = resource.key().kind.word();
-        let name = seen.names.of(&resource.name, resource.id);
+        let name = seen.naming().of(&resource.name, resource.id);
         let message = texts::has_all_current_replicas_on(&kind, &name, &san);
         let remedy = texts::make_room_on_disk_outside().colon(&"scpctl storage list");
         out.add("replicas_on_one_san", message, remedy).about(resource.id);
@@ -151,7 +152,7 @@ fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
     });
 
     for (resource, export) in exports.take(WARNINGS_EACH) {
-        let name = seen.names.of(&resource.name, resource.id);
+        let name = seen.naming().of(&resource.name, resource.id);
         let message = texts::iscsi_export_has_no_server(&name);
         let remedy = texts::server_needs_package_tgt_current()
             .colon(&format!("scpctl volume explain {}", export.volume));
@@ -165,7 +166,7 @@ fn restoring(state: &State, seen: &Seen, out: &mut Warnings) {
     let volumes = state
         .resources_of(Kind::Volume)
         .filter(|resource| state.fill_of(resource.id).is_some_and(|fill| !fill.is_new));
-    let names: Vec<String> = volumes.map(|volume| seen.names.of(&volume.name, volume.id)).collect();
+    let names: Vec<String> = volumes.map(|volume| seen.naming().of(&volume.name, volume.id)).collect();
     if !names.is_empty() {
         let remedy = texts::wait_see_progress().colon(&"scpctl operation list");
         out.add_coded("volume_restoring", &message::volumes_restoring(named(&names)), remedy);
@@ -178,9 +179,9 @@ fn snapshots(state: &State, seen: &Seen, out: &mut Warnings) {
     for image in state.compute.images.values().filter(|image| image.is_in_replicas() && !image.is_deleted) {
         let status = image.source.and_then(|source| state.storage.volumes.get(&source.volume));
         match state.snapshot_of(image).map_or(0, |snapshot| snapshot.holders.len()) {
-            0 => lost.push(seen.names.of(&image.name, image.id)),
+            0 => lost.push(seen.naming().of(&image.name, image.id)),
             1 if status.is_some_and(|status| status.replicas.len() > 1) => {
-                alone.push(seen.names.of(&image.name, image.id))
+                alone.push(seen.naming().of(&image.name, image.id))
             }
             _ => {}
         }
@@ -206,7 +207,7 @@ fn blocked_reverts(state: &State, seen: &Seen, out: &mut Warnings) {
     });
 
     for (volume, fault) in blocked.take(WARNINGS_EACH) {
-        let name = seen.names.of(&volume.name, volume.id);
+        let name = seen.naming().of(&volume.name, volume.id);
         let id = volume.id;
         let (text, cure) = match fault {
             RevertFault::NoSpace => {
@@ -226,7 +227,7 @@ fn data_loss(state: &State, seen: &Seen, out: &mut Warnings) {
     let volumes = state.resources_of(Kind::Volume);
     let damaged = volumes.filter_map(|volume| Some((volume, state.data_loss(volume.id)?)));
     for (volume, why) in damaged.take(WARNINGS_EACH) {
-        let name = seen.names.of(&volume.name, volume.id);
+        let name = seen.naming().of(&volume.name, volume.id);
         let id = volume.id;
         let message = texts::volume_has_no_usable_replica(&name, &why);
 
@@ -267,7 +268,7 @@ fn damaged_blocks(state: &State, seen: &Seen, out: &mut Warnings) {
     });
 
     for (volume, places) in damaged.take(WARNINGS_EACH) {
-        let name = seen.names.of(&volume.name, volume.id);
+        let name = seen.naming().of(&volume.name, volume.id);
         let id = volume.id;
         let remedy = texts::blocks_intact_on_another_replica().colon(&format!("scpctl volume check {id}"));
         out.add("volume_blocks_damaged", texts::volume_has(&name, &places), remedy).about(id).critical();

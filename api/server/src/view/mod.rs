@@ -26,6 +26,7 @@ pub(crate) mod files;
 mod hardware;
 mod impact;
 mod maintenance;
+mod namesakes;
 mod node;
 mod outside;
 mod providers;
@@ -56,6 +57,7 @@ pub(crate) use self::{
     app_service::{app_services, instance_of_services},
     event::event,
     federation::countries_in,
+    namesakes::Namesakes,
     node::{applicant, join_token, node, phase as node_phase},
     outside::ending_transfers,
     redundancy::exposed,

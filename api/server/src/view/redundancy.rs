@@ -13,6 +13,7 @@ use scp_model::{
     },
     message,
     node::Node,
+    resource::Resource,
     texts as terms,
     volume::{Contents, Volume, VolumeStatus},
 };
@@ -142,17 +143,18 @@ fn warn_of_volumes(state: &State, seen: &Seen, out: &mut Warnings) {
         let wanted = usize::from(volume.replicas).min(state.nodes.len());
         // Exclude volumes with no up-to-date replica at all, because they get a separate warning.
         let is_short = (1..wanted).contains(&current_replicas(state, status).count());
-        if is_short && !is_new {
-            Some((seen.names.of(&resource.name, resource.id), cause(state, status)))
-        } else {
-            None
-        }
+        if is_short && !is_new { Some((resource, cause(state, status))) } else { None }
     });
 
-    let degraded: Vec<(String, Text)> = degraded.collect();
+    let degraded: Vec<(&Resource, Text)> = degraded.collect();
     let Some((first, _)) = degraded.first() else { return };
 
-    let volumes: Vec<Text> = degraded.iter().map(|(name, cause)| terms::remark(name, cause)).collect();
+    let naming = seen.naming();
+    let first = naming.argument(&first.name, first.id);
+    let volumes: Vec<Text> = degraded
+        .iter()
+        .map(|(volume, cause)| terms::remark(&naming.of(&volume.name, volume.id), cause))
+        .collect();
     let count = plural(degraded.len() as u64, Noun::Volume);
     let message = texts::on_fewer_servers_than_wanted(&count, &named(&volumes));
     let remedy = texts::keep_other_servers_running_fix().colon(&format!("scpctl volume explain {first}"));
@@ -182,10 +184,12 @@ fn warn_of_databases(state: &State, seen: &Seen, out: &mut Warnings) {
             && status.is_some_and(|status| current_members(state, status) < wanted)
     });
 
-    let names: Vec<String> =
-        degraded.map(|(resource, _)| seen.names.of(&resource.name, resource.id)).collect();
-    let Some(first) = names.first() else { return };
+    let degraded: Vec<&Resource> = degraded.map(|(resource, _)| resource).collect();
+    let Some(first) = degraded.first() else { return };
 
+    let naming = seen.naming();
+    let first = naming.argument(&first.name, first.id);
+    let names: Vec<String> = degraded.iter().map(|database| naming.of(&database.name, database.id)).collect();
     let count = plural(names.len() as u64, Noun::Database);
     let message = texts::on_fewer_servers_than_wanted(&count, &named(&names));
     let remedy = texts::keep_other_servers_running_fix().colon(&format!("scpctl db explain {first}"));

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use scp_api_core::view::Names;
 use scp_model::{
     Text, Timestamp,
     app::{Runtime, status::ReleasePhase},
@@ -19,6 +18,7 @@ use scp_model::{
 use scp_state::{State, apps::AppRecord, roots::UpdateObstacle};
 
 use super::{
+    namesakes::Naming,
     status::Seen,
     warnings::{WARNINGS_EACH, Warnings, named},
 };
@@ -201,7 +201,7 @@ fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
 /// Lists the names of the services concerned, each with the name of its root file system. `None` if there are none.
 fn list_where(
     services: &[Service<'_>],
-    names: Names,
+    names: Naming<'_>,
     is_concerned: impl Fn(&Service<'_>) -> bool,
 ) -> Option<Text> {
     let concerned = services.iter().filter(|service| is_concerned(service));
@@ -232,7 +232,7 @@ fn is_stale(state: &State, root: &RootSpec) -> bool {
     is_added(state, root) && !is_end_of_life(state, root) && revision_age_ms(state, root) >= ADDED_AGE_MAX_MS
 }
 
-pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnings) {
+pub(super) fn warn(state: &State, names: Naming<'_>, now: Timestamp, out: &mut Warnings) {
     let services = services(state, now);
     warn_of_databases(&services, names, out);
 
@@ -259,7 +259,7 @@ pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnin
     }
 }
 
-fn warn_of_databases(services: &[Service<'_>], names: Names, out: &mut Warnings) {
+fn warn_of_databases(services: &[Service<'_>], names: Naming<'_>, out: &mut Warnings) {
     if let Some(list) =
         list_where(services, names, |service| service.obstacle == Some(UpdateObstacle::Refused))
     {
@@ -280,7 +280,7 @@ fn warn_of_databases(services: &[Service<'_>], names: Names, out: &mut Warnings)
     }
 }
 
-fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warnings) {
+fn warn_of_build(state: &State, root: &RootSpec, names: Naming<'_>, out: &mut Warnings) {
     let known = state.apps.roots.get(root);
     let why = match known.and_then(|known| known.failure.as_ref()) {
         Some(failure) => names.words(&failure.why),
@@ -330,7 +330,7 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<Text> {
     let mut with_old_cas = Vec::new();
     for vm in state.compute.vms.values() {
         if vm.control.stores.variables.lacks_2023_cas && seen.nodes_shown() {
-            with_old_cas.push(seen.names.of(&vm.spec.name, vm.id));
+            with_old_cas.push(seen.naming().of(&vm.spec.name, vm.id));
         }
     }
     if !with_old_cas.is_empty() {

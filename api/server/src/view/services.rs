@@ -13,7 +13,10 @@ use scp_model::{
     verdict::{Concern, ServiceKind, ServiceState},
 };
 
-use super::warnings::{Noun, WARNINGS_EACH, Warnings, named, plural};
+use super::{
+    namesakes::Naming,
+    warnings::{Noun, WARNINGS_EACH, Warnings, named, plural},
+};
 use crate::{health::ServiceFacts, texts, v1};
 
 /// Maximum number of problems listed, which bounds the size of the status when a large city fails.
@@ -21,10 +24,10 @@ const PROBLEMS_MAX: usize = 100;
 /// Usage from which a share is reported as nearly full, which leaves time to enlarge it.
 const NEARLY_FULL_PERCENT: u64 = 80;
 
-pub(super) fn facts(services: &[Checked], names: Names) -> Vec<ServiceFacts> {
+pub(super) fn facts(services: &[Checked], names: Naming<'_>) -> Vec<ServiceFacts> {
     let facts = |checked: &Checked| ServiceFacts {
         kind: checked.service.kind,
-        name: (names == Names::Told).then(|| checked.service.name.to_string()),
+        name: (names.shown == Names::Told).then(|| names.of(&checked.service.name, &checked.service.id)),
         state: checked.verdict.state,
         needs_upgrade: checked.result.needs_upgrade,
     };
@@ -87,7 +90,7 @@ fn of_each_project<'a>(services: impl Iterator<Item = &'a Checked>) -> impl Iter
 }
 
 /// Adds a warning for each service whose clients are not served.
-pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
+pub(super) fn warn(services: &[Checked], names: Naming<'_>, out: &mut Warnings) {
     // Warn of full shares first, because the remedy for a full share also fixes the services that are down because of it.
     let is_filling = |checked: &&Checked| {
         let (space, inodes) = checked.usage.as_ref().map(percentages).unwrap_or_default();
@@ -119,7 +122,7 @@ pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
     }
 }
 
-fn warn_of_failure(checked: &Checked, names: Names, out: &mut Warnings) {
+fn warn_of_failure(checked: &Checked, names: Naming<'_>, out: &mut Warnings) {
     let Service { kind, id, name, project, .. } = &checked.service;
     let is_in_maintenance = checked.verdict.state == ServiceState::Maintenance;
     let code = match kind {
@@ -134,7 +137,7 @@ fn warn_of_failure(checked: &Checked, names: Names, out: &mut Warnings) {
         return;
     }
 
-    let result = verdict::result(&checked.service, &checked.verdict, names);
+    let result = verdict::result(&checked.service, &checked.verdict, names.shown);
     let service = kind.named(&names.of(name, id));
     let failure = match checked.verdict.state {
         ServiceState::Down => terms::down(&service),
@@ -145,14 +148,14 @@ fn warn_of_failure(checked: &Checked, names: Names, out: &mut Warnings) {
         }
     };
 
-    let message = failure.colon(&result.reason);
+    let message = failure.colon(&names.with_arguments(*project, &result.reason));
     let added = out.add(code, message, result.remedy).about(id).of_project(*project);
     if !is_in_maintenance {
         added.critical();
     }
 }
 
-fn warn_of_concern(checked: &Checked, names: Names, out: &mut Warnings) {
+fn warn_of_concern(checked: &Checked, names: Naming<'_>, out: &mut Warnings) {
     let Service { kind, id, name, project, .. } = &checked.service;
     let Some(concern) = &checked.verdict.concern else { return };
     let code = match concern {
@@ -162,7 +165,7 @@ fn warn_of_concern(checked: &Checked, names: Names, out: &mut Warnings) {
     };
 
     let message = kind.named(&names.of(name, id)).colon(&names.words(concern.english()));
-    out.add(code, message, verdict::remedy(&concern.step(), *kind, id, *project, names))
+    out.add(code, message, verdict::remedy(&concern.step(), *kind, id, *project, names.shown))
         .about(id)
         .of_project(*project);
 }
@@ -173,7 +176,7 @@ fn percentages(usage: &ShareUsage) -> (u64, u64) {
     (percent(usage.used_bytes, usage.total_bytes), percent(usage.used_inodes, usage.total_inodes))
 }
 
-fn warn_of_usage(share: &Service, usage: &ShareUsage, names: Names, out: &mut Warnings) {
+fn warn_of_usage(share: &Service, usage: &ShareUsage, names: Naming<'_>, out: &mut Warnings) {
     let id = &share.id;
     let name = names.of(&share.name, id);
     let (space, inodes) = percentages(usage);

@@ -14,7 +14,9 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
-    access, node, overcommit, redundancy, resources, safeguards, services,
+    access,
+    namesakes::{Namesakes, Naming},
+    node, overcommit, redundancy, resources, safeguards, services,
     warnings::{Warnings, own_warnings, warnings},
 };
 use crate::{
@@ -43,6 +45,8 @@ pub(crate) struct Seen {
     pub projects: Option<BTreeSet<ProjectId>>,
     /// Whether the caller may see the names of tenants' resources.
     pub names: Names,
+    /// The namesakes among the projects that the caller may see.
+    pub namesakes: Namesakes,
     /// The services that the caller may see, with the results of their probes.
     pub services: Vec<Checked>,
     /// The caller's volumes and databases that have no backup outside the servers.
@@ -72,12 +76,21 @@ impl Seen {
         if self.nodes_shown() { self.names } else { Names::Told }
     }
 
+    pub(super) fn naming(&self) -> Naming<'_> {
+        Naming::new(self.names, &self.namesakes)
+    }
+
+    /// The naming for [`Self::service_names`].
+    pub(super) fn service_naming(&self) -> Naming<'_> {
+        Naming::new(self.service_names(), &self.namesakes)
+    }
+
     /// How a note refers to a resource. Returns `None` if the resource belongs to none of a tenant's projects.
     pub(super) fn name_of(&self, resource: &Resource) -> Option<String> {
         let is_shown =
             |own: &BTreeSet<ProjectId>| resource.project.is_some_and(|project| own.contains(&project));
         if self.projects.as_ref().is_none_or(is_shown) {
-            Some(self.service_names().of(&resource.name, resource.id))
+            Some(self.service_naming().of(&resource.name, resource.id))
         } else {
             None
         }
@@ -151,7 +164,7 @@ fn notes(state: &State, seen: &Seen) -> Vec<Text> {
     let is_alone = state.nodes.len() == 1 && state.resources_of(Kind::Volume).next().is_some();
     let alone = texts::disks_vms_on_server_only().colon(&"scpctl token create");
     let diverged =
-        if seen.nodes_shown() { super::databases::diverged_notes(state, seen.names) } else { Vec::new() };
+        if seen.nodes_shown() { super::databases::diverged_notes(state, seen.naming()) } else { Vec::new() };
     let standing = [
         super::tunnels::note(state),
         is_alone.then_some(alone),
@@ -186,7 +199,7 @@ fn facts(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen, warn
     let waits =
         |vm: &&Vm| vm.status.phase == VmPhase::Pending && seen.at.since_ms(vm.status.since) >= WAITING_MS_MIN;
     Facts {
-        services: services::facts(&seen.services, seen.service_names()),
+        services: services::facts(&seen.services, seen.service_naming()),
         nodes: state.nodes.values().map(fact).collect(),
         has_leader: quorum == Quorum::Reached,
         vms_waiting: state.compute.vms.values().filter(waits).count(),

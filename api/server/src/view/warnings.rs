@@ -3,7 +3,6 @@
 
 use std::{collections::BTreeSet, fmt::Display};
 
-use scp_api_core::view::Names;
 use scp_backend::{Agreement, ServerCopy};
 use scp_model::{
     Kind, NodeId, ProjectId, Text, Timestamp,
@@ -16,7 +15,9 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
-    access, app_notices, backups, clocks, contacts, databases, disks, drain, redundancy, release, residency,
+    access, app_notices, backups, clocks, contacts, databases, disks, drain,
+    namesakes::Naming,
+    redundancy, release, residency,
     status::{Quorum, Seen, grace_left_ms},
 };
 use crate::{health, texts, v1};
@@ -169,13 +170,13 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     super::trash::warn(state, seen.at, &mut out);
     super::server_health::warn(state, seen, &mut out);
 
-    service_warnings(state, seen, seen.names, &mut out);
+    service_warnings_for_city(state, seen, &mut out);
     redundancy::warn(state, seen, &mut out);
-    super::runtimes::warn(state, seen.names, seen.at, &mut out);
-    backups::warn(state, seen.names, &mut out);
-    super::backup_targets::warn(state, seen.at, seen.names, &mut out);
+    super::runtimes::warn(state, seen.naming(), seen.at, &mut out);
+    backups::warn(state, seen.naming(), &mut out);
+    super::backup_targets::warn(state, seen.at, seen.naming(), &mut out);
     super::vaults::warn(state, seen.at, seen.names, &mut out);
-    access::warn(state, seen.names, &mut out);
+    access::warn(state, seen.naming(), &mut out);
 
     for (place, (code, message)) in residency::matters(state, seen.at).into_iter().enumerate() {
         out.add(code, message, texts::see_what_where().colon(&"scpctl where")).about(place);
@@ -186,8 +187,8 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
 
     super::federation::warn_of_links(state, seen, &mut out);
     super::federation::warn_of_countries(state, &mut out);
-    image_warnings(state, seen.names, &mut out);
-    vm_warnings(state, seen.names, &mut out);
+    image_warnings(state, seen.naming(), &mut out);
+    vm_warnings(state, seen.naming(), &mut out);
     drain_warnings(state, seen, &mut out);
     redundancy::warn_of_capacity(state, seen, &mut out);
     out
@@ -196,15 +197,30 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
 /// The warnings for a caller who sees only some projects.
 pub(super) fn own_warnings(state: &State, seen: &Seen, projects: &BTreeSet<ProjectId>) -> Vec<v1::Warning> {
     let mut out = Warnings::default();
-    service_warnings(&state.at(seen.at), seen, Names::Told, &mut out);
+    service_warnings(&state.at(seen.at), seen, seen.service_naming(), &mut out);
 
     let own: BTreeSet<String> = projects.iter().map(ProjectId::to_string).collect();
     out.list.retain(|warning| warning.project.as_ref().is_some_and(|project| own.contains(project)));
     out.list
 }
 
+/// Adds the [`service_warnings`] of all projects. A project's alerts get them in words that reveal no namesake.
+fn service_warnings_for_city(state: &State, seen: &Seen, out: &mut Warnings) {
+    let first = out.list.len();
+    service_warnings(state, seen, seen.naming(), out);
+    if !seen.naming().has_namesakes() {
+        return;
+    }
+
+    let mut plain = Warnings::default();
+    service_warnings(state, seen, Naming::plain(seen.names), &mut plain);
+    for (warning, plain) in out.list[first..].iter_mut().zip(plain.list) {
+        warning.for_project = Some(Box::new(plain));
+    }
+}
+
 /// Adds the warnings that can concern a single project.
-fn service_warnings(state: &State, seen: &Seen, names: Names, out: &mut Warnings) {
+fn service_warnings(state: &State, seen: &Seen, names: Naming<'_>, out: &mut Warnings) {
     databases::warn(state, names, out);
     app_notices::warn(state, names, out);
     super::services::warn(&seen.services, names, out);
@@ -364,7 +380,7 @@ fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
     }
 }
 
-fn image_warnings(state: &State, names: Names, out: &mut Warnings) {
+fn image_warnings(state: &State, names: Naming<'_>, out: &mut Warnings) {
     let held_by = |holders: usize| {
         let stored = state.compute.images.values().filter(|image| image.pending.is_none());
         let matching = stored.filter(move |image: &&Image| image.holders().count() == holders);
@@ -386,13 +402,14 @@ fn image_warnings(state: &State, names: Names, out: &mut Warnings) {
     }
 }
 
-fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
+fn vm_warnings(state: &State, shown: Naming<'_>, out: &mut Warnings) {
     let in_phase_for = |phase: VmPhase, ms: u64| {
         let is_late = move |vm: &&Vm| vm.status.phase == phase && state.time.since_ms(vm.status.since) >= ms;
         state.compute.vms.values().filter(is_late).collect::<Vec<_>>()
     };
 
     let name = |vm: &Vm| shown.of(&vm.spec.name, vm.id);
+    let argument = |vm: &Vm| shown.argument(&vm.spec.name, vm.id);
     let names = |vms: &[&Vm]| named(&vms.iter().map(|vm| name(vm)).collect::<Vec<_>>());
     let since = |vms: &[&Vm]| vms.iter().map(|vm| vm.status.since).min();
     let mut pending = in_phase_for(VmPhase::Pending, PENDING_MS_MAX);
@@ -400,7 +417,7 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
 
     if let Some(first) = pending.first() {
         let message = texts::without_node(&plural(pending.len() as u64, Noun::Vm), &names(&pending));
-        let remedy = terms::see_why().colon(&format!("scpctl explain {}", name(first)));
+        let remedy = terms::see_why().colon(&format!("scpctl explain {}", argument(first)));
         out.add("vm_pending", message, remedy).since(since(&pending)).critical();
     }
 
@@ -422,8 +439,9 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
         let name = name(vm);
         let status = &vm.status;
         let why = shown.words(status.message.as_deref().unwrap_or_default());
+        let why = shown.with_arguments(Some(vm.spec.project), why);
         let message = texts::vm_failed_times_in_row(&name, &status.failures, &why);
-        let remedy = texts::see_where_why().colon(&format!("scpctl explain {name}"));
+        let remedy = texts::see_where_why().colon(&format!("scpctl explain {}", argument(vm)));
         out.add("vm_failing", message, remedy).about(vm.id).since(Some(status.since)).critical();
     }
 }

@@ -149,6 +149,9 @@ pub struct Warning {
     /// When the condition began, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,
+    /// The warning as the project's own alerts get it, if this one may reveal a namesake in another project. It stays on the node.
+    #[serde(skip)]
+    pub for_project: Option<Box<Warning>>,
 }
 
 /// VMs by phase, over the whole city.

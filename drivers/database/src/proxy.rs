@@ -14,14 +14,18 @@ use std::{
     collections::BTreeMap,
     fs, io,
     net::{Ipv4Addr, SocketAddr, TcpListener},
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::PathBuf,
     sync::Arc,
     time::Duration,
 };
 
 use rustix::{net::sockopt::ip_original_dst, process::Pid};
-use scp_host::{keepalive::Socket, namespace::Namespace, process};
+use scp_host::{
+    keepalive::Socket,
+    namespace::{self, Namespace},
+    process,
+};
 use scp_model::{
     NodeId, ResourceId,
     app::{Binding, logins::SeenLogins},
@@ -66,9 +70,18 @@ pub struct Config {
 /// The network namespace of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Side {
-    Router(NetNumber),
+    /// A router's namespace is deleted with its last guest, and created again for the next. The inode tells the two apart.
+    Router { number: NetNumber, inode: u64 },
     /// The sandbox of the local member.
     Sandbox(i32),
+}
+
+impl Side {
+    /// The router's present namespace, if it has one.
+    fn of_router(number: NetNumber) -> Option<Self> {
+        let file = std::path::Path::new(namespace::NAMES).join(router_namespace(number));
+        Some(Self::Router { number, inode: fs::metadata(file).ok()?.ino() })
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -227,12 +240,13 @@ impl Proxy {
 
     fn doors(&self, database: ResourceId, endpoint: &Endpoint) -> Vec<Door> {
         let port = endpoint.engine.port();
-        let of_guests = endpoint.doors.iter().flat_map(|(router, address)| {
-            [(port, ConnectionKind::Write), (port + 1, ConnectionKind::Read)].map(|(port, wanted)| {
-                let address = SocketAddr::new(*address, port);
-                Door { side: Side::Router(*router), address, database, wanted }
-            })
-        });
+        let mut doors = Vec::new();
+        for &(router, address) in &endpoint.doors {
+            let Some(side) = Side::of_router(router) else { continue };
+            for (port, wanted) in [(port, ConnectionKind::Write), (port + 1, ConnectionKind::Read)] {
+                doors.push(Door { side, address: SocketAddr::new(address, port), database, wanted });
+            }
+        }
 
         let of_replica = endpoint.follows.and_then(|_| {
             let door = fs::read_to_string(running(&self.way.run, database).join("door")).ok()?;
@@ -243,7 +257,8 @@ impl Proxy {
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, UPSTREAM_PORT));
             Some(Door { side, address, database, wanted })
         });
-        of_guests.chain(of_replica).collect()
+        doors.extend(of_replica);
+        doors
     }
 
     async fn accept(self: Arc<Self>, door: Door, listener: TcpListener) {
@@ -297,7 +312,7 @@ async fn pass(route: &Route, mut client: Box<dyn Stream>) -> io::Result<()> {
 
 fn listen(door: Door) -> io::Result<TcpListener> {
     let namespace = match door.side {
-        Side::Router(router) => Namespace::open(&router_namespace(router))?,
+        Side::Router { number, .. } => Namespace::open(&router_namespace(number))?,
         Side::Sandbox(first) => {
             let first = Pid::from_raw(first).ok_or_else(|| io::Error::other("it has ended"))?;
             Namespace::of_process(first)?
@@ -347,4 +362,61 @@ pub(crate) async fn open_for_probe(run: &std::path::Path, id: ResourceId) -> io:
     let mut stream = UnixStream::connect(proxy_socket(run)).await?;
     stream.write_all(format!("probe {id}\n").as_bytes()).await?;
     Ok(stream)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{net::TcpStream, process::Command};
+
+    use scp_model::{Epoch, database::Engine};
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    /// A router's namespace, which is deleted with this value.
+    struct RouterNamespace(String);
+
+    impl RouterNamespace {
+        fn create(number: NetNumber) -> Self {
+            let name = router_namespace(number);
+            for words in [&["netns", "add", &name][..], &["-n", &name, "link", "set", "lo", "up"]] {
+                assert!(Command::new("ip").args(words).status().unwrap().success());
+            }
+            Self(name)
+        }
+
+        async fn await_listener(&self, port: u16) {
+            let namespace = Namespace::open(&self.0).unwrap();
+            let listening = async {
+                while namespace.run(|| TcpStream::connect((Ipv4Addr::LOCALHOST, port))).unwrap().is_err() {
+                    sleep(LOOK_EVERY).await;
+                }
+            };
+            timeout(Duration::from_secs(60), listening).await.expect("the proxy listens");
+        }
+    }
+
+    impl Drop for RouterNamespace {
+        fn drop(&mut self) {
+            let _ = Command::new("ip").args(["netns", "delete", &self.0]).status();
+        }
+    }
+
+    #[tokio::test]
+    async fn the_proxy_listens_again_in_a_router_that_was_recreated_between_two_orders() {
+        let number = NetNumber(10_000_000 + std::process::id());
+        let endpoint = json!({ "engine": Engine::Postgres, "term": Epoch(1), "replicas": [], "doors": [[number, "127.0.0.1"]] });
+        let databases = [(ResourceId::from_u128(1), from_value(endpoint).unwrap())].into();
+        let known = watch::Sender::new(Arc::new(Endpoints { databases, ..Endpoints::default() }));
+
+        let dir = tempfile::tempdir().unwrap();
+        let way = Way { run: dir.path().into(), identity: dir.path().into(), me: NodeId(1), gate_port: 0 };
+        tokio::spawn(Arc::new(Proxy { way, known, clients: Clients::default() }).keep_doors());
+
+        for _ in 0..2 {
+            let router = RouterNamespace::create(number);
+            router.await_listener(5432).await;
+            router.await_listener(5433).await;
+        }
+    }
 }

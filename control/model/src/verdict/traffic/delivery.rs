@@ -167,7 +167,7 @@ impl Readers {
 /// A slot's deliveries of pages, or of the files that pages include.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Arrivals {
-    /// Those that arrived, except for the front page, and those that did not. One visitor's repetitions of the latter are left out.
+    /// The deliveries that arrived, except for the front page, and those that failed. One visitor's repeated failures count once.
     pub whole: u64,
     pub broken: u64,
     /// The first few of those that did not, unless their page has arrived since.

@@ -12,6 +12,7 @@ pub mod batch;
 pub mod city;
 pub mod compliance;
 pub mod database;
+pub mod dry_run;
 pub mod event;
 pub mod image;
 pub mod iscsi;
@@ -42,6 +43,7 @@ pub use self::{
     },
     compliance::{approval::*, audit::*, erasure::*, processing::*, residency::*},
     database::*,
+    dry_run::*,
     event::*,
     image::*,
     iscsi::*,

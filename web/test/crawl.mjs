@@ -25,11 +25,7 @@ async function inspectForms(visitor, screen, opened) {
     await visitor.settle();
     await visitor.noteCommand();
     await visitor.inspect(`${screen}-form-${at + 1}`);
-    if (await visitor.main.locator(".form-page").count()) await visitor.page.goBack();
-    else await visitor.page.keyboard.press("Escape");
-    await visitor.dialog.waitFor({ state: "detached" });
-    // The menu behind a dialog closes a moment after it.
-    await visitor.main.locator(".menu[open]").waitFor({ state: "detached" });
+    await visitor.closeForm();
   }
 }
 

@@ -40,12 +40,12 @@ export async function everyday(admin) {
   }
 }
 
-/** The server receives the next POST, and the page gets no answer. */
+/** The server receives the next POST that is no preview, and the page gets no answer. */
 function loseNextAnswer() {
   const original = window.fetch;
   window.fetch = async (path, init) => {
     const response = await original(path, init);
-    if (init?.method !== "POST") return response;
+    if (init?.method !== "POST" || path === "/v1/dry-run") return response;
     window.fetch = original;
     throw new Error("the answer is lost");
   };
@@ -56,7 +56,7 @@ export async function repeatAfterLostAnswer(admin) {
   await admin.page.evaluate(loseNextAnswer);
   await assert.rejects(admin.submit("Create a project", { Name: "museum" }), /does not answer/);
   await admin.inspect("projects-answer-lost");
-  await admin.dialog.locator("[type=submit]").click();
+  await admin.confirm();
   await admin.main.getByRole("heading", { name: "museum", exact: true }).waitFor();
   await admin.submit("Delete");
 }
@@ -83,13 +83,13 @@ export async function addAndRemoveDisk(admin) {
     await admin.dialog.getByLabel(`Type ${device} to confirm`).fill(device);
     await admin.noteCommand();
     await admin.inspect("servers-add-disk");
-    await admin.dialog.locator("[type=submit]").click();
+    await admin.confirm();
     await until("the disk is in use", async () => (await added())[0]?.phase === "in_use");
     const disks = admin.main.getByRole("table", { name: "Disks for volumes" });
     await disks.getByText(device).waitFor();
     await admin.inspect("servers-disk-added");
     await disks.getByRole("button", { name: "Remove" }).click();
-    await admin.dialog.locator("[type=submit]").click();
+    await admin.confirm();
     await until("the disk is removed", async () => (await added()).length === 0);
   } finally {
     await shell(`losetup --detach ${device}`);

@@ -52,7 +52,7 @@ async function importFrom(admin, run, choose) {
   await choose(...FILES);
   await loseLastAnswer(admin.page);
   await admin.expecting(["ERR_FAILED"], () => assert.rejects(admin.submit("Import", values), /does not answer/));
-  await admin.dialog.locator("[type=submit]").click();
+  await admin.confirm();
   await admin.dialog.getByRole("button", { name: "Close" }).and(admin.dialog.locator(".primary")).click();
   await admin.badge("Stopped");
   assert.deepEqual(uploads, ["payroll-disk2"], "the first disk is not uploaded again");

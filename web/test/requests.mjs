@@ -98,12 +98,18 @@ function evaluate(node, calls) {
 function requestsAt(node) {
   const all = (methods, path) => methods.flatMap((method) => stringsOf(path).map((it) => `${method} ${it}`));
   // Choices of forms, logs, terminals and downloads.
+  if (ts.isPropertyAssignment(node) && node.name.text === "read") {
+    const several = node.initializer.properties?.map((it) => it.initializer ?? it.name);
+    return (several ?? [node.initializer]).flatMap((path) => all(["GET"], path));
+  }
   if (ts.isPropertyAssignment(node) || ts.isJsxAttribute(node))
     return ["path", "href"].includes(node.name.text) ? all(["GET"], node.initializer) : [];
   if (ts.isBinaryExpression(node)) return node.left.name?.text === "href" ? all(["GET"], node.right) : [];
   if (!ts.isCallOrNewExpression(node)) return [];
   const name = node.expression.text;
-  if (["send", "upload", "sendFrom"].includes(name)) return all(stringsOf(node.arguments[0]), node.arguments[1]);
+  if (["call", "send", "upload", "sendFrom"].includes(name))
+    return all(stringsOf(node.arguments[0]), node.arguments[1]);
+  if (name === "request" && node.arguments[0].text === "/v1/dry-run") return ["POST /v1/dry-run"];
   return ["read", "getConfirmed", "EventSource", "WebSocket"].includes(name) ? all(["GET"], node.arguments[0]) : [];
 }
 

@@ -2,7 +2,7 @@
 import { rmSync } from "node:fs";
 import { develop } from "../dev.mjs";
 import { log, settings, shell } from "./city.mjs";
-import { crawl } from "./crawl.mjs";
+import { checkEditForms } from "./edits.mjs";
 import * as journey from "./journey.mjs";
 import { importVm } from "./ova.mjs";
 import { asNeighbour } from "./roles.mjs";
@@ -48,7 +48,7 @@ async function checkCommands() {
 async function run(browser) {
   const admin = await Visitor.open(browser, "administrator");
   await work(admin);
-  await admin.step("every page as an administrator", crawl);
+  await admin.step("every page and every edit form as an administrator", () => checkEditForms(admin));
   await visit(browser, "neighbour", "every page as a member of another project", asNeighbour);
   const lost = await admin.step("watched a server die, and its VM start elsewhere", journey.watchServerDie);
   await admin.step("saw the last known state without a quorum", () => journey.loseQuorum(admin, lost));

@@ -104,7 +104,7 @@ export async function signTreaty(admin) {
   const buffer = Buffer.from(await shell("cat offer.signed.txt"));
   await admin.press("Accept a treaty");
   await admin.dialog.getByLabel("File").setInputFiles({ name: "offer.signed.txt", mimeType: "text/plain", buffer });
-  await admin.dialog.locator("[type=submit]").click();
+  await admin.confirm();
   await admin.badge("In force");
   await until("the cities reach each other", () => scpctl("--city valladolid status").catch(() => false));
 }

@@ -44,7 +44,9 @@ export class Visitor {
     page.on("pageerror", (error) => note("errors", `${name}: ${error.stack}`));
     page.on("dialog", (dialog) => note("errors", `${name}: a script opened a dialog: ${dialog.message()}`));
     page.on("console", (message) => {
-      const isExpected = this.expected.some((part) => message.text().includes(part));
+      // A route without a dry run answers the preview with an error, and the form says so.
+      const isPreview = message.location().url.endsWith("/v1/dry-run");
+      const isExpected = isPreview || this.expected.some((part) => message.text().includes(part));
       if (message.type() === "error" && !isExpected)
         note("errors", `${name}: ${message.text()} ${message.location().url}`);
     });
@@ -115,6 +117,7 @@ export class Visitor {
   /** By labels. A value is a text, a boolean, a file (a path, or name, mimeType and buffer), or a list of rows of values. */
   async fill(values, within = this.dialog) {
     for (const [label, value] of Object.entries(values)) {
+      if (/^Type .* to confirm$/.test(label)) await this.settle();
       const field = Array.isArray(value)
         ? within.getByRole("group", { name: label, exact: true, includeHidden: true })
         : within.getByLabel(label, { exact: true });
@@ -143,15 +146,36 @@ export class Visitor {
     await this.settle();
     await this.fill(values);
     const command = await this.noteCommand();
-    await this.dialog.locator("[type=submit]").click();
+    await this.confirm();
     await this.page.waitForFunction(
-      () => !document.querySelector("form.dialog-content") || document.querySelector(".dialog-content [role=alert]"),
+      () =>
+        !document.querySelector("form.dialog-content") ||
+        document.querySelector(".dialog-content :is([role=alert], .held)"),
       undefined,
       { polling: 100 },
     );
-    const refusal = await this.dialog.getByRole("alert").allInnerTexts();
+    const refusal = await this.dialog.getByRole("alert").or(this.dialog.locator(".held")).allInnerTexts();
     if (refusal.length > 0) throw new Error(`${name} was refused: ${refusal}`);
     return command;
+  }
+
+  /** Waits for the consequences, types the name if the form asks for one, and presses the button. */
+  async confirm() {
+    await this.settle();
+    const confirmation = this.dialog.locator("[name=confirmation]");
+    if ((await confirmation.count()) > 0 && !(await confirmation.inputValue())) {
+      const label = await confirmation.evaluate((it) => it.labels[0].textContent);
+      await confirmation.fill(/^Type (.*) to confirm$/.exec(label)[1]);
+    }
+    await this.dialog.locator("[type=submit]").click();
+  }
+
+  async closeForm() {
+    if (await this.main.locator(".form-page").count()) await this.page.goBack();
+    else await this.page.keyboard.press("Escape");
+    await this.dialog.waitFor({ state: "detached" });
+    // The menu behind a dialog closes a moment after it.
+    await this.main.locator(".menu[open]").waitFor({ state: "detached" });
   }
 
   async noteCommand() {

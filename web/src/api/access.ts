@@ -11,10 +11,10 @@ const chosenProject = preference("project");
 const sessionExpiry = preference("session-expiry");
 
 export async function loadViewer(): Promise<void> {
-  const [me, projects] = await Promise.all([
-    get<Api["Whoami"]>("/v1/whoami"),
-    scan<Api["Project"]>("/v1/projects", Number.POSITIVE_INFINITY, () => true),
-  ]);
+  const me = await get<Api["Whoami"]>("/v1/whoami");
+  // The city can begin to require a second factor during a session, and then refuses all else.
+  if (me.needs_second_factor) return enrolling.set(me.user ?? undefined);
+  const projects = await scan<Api["Project"]>("/v1/projects", Number.POSITIVE_INFINITY, () => true);
   const next = { me, projects: projects.sort((a, b) => a.name.localeCompare(b.name)) };
   if (JSON.stringify(next) !== JSON.stringify(viewer.get())) viewer.set(next);
 }

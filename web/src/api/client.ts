@@ -74,7 +74,27 @@ export const get = async <T>(path: string): Promise<T> => parse(await (await rea
 export const getConfirmed = async <T>(path: string, headers?: HeadersInit): Promise<T> =>
   (await request(path, { headers })).json();
 
+/** The present state of an object, with its ETag if the route has one. */
+export async function getTagged(path: string) {
+  const response = await request(path, { headers: CODED, cache: "no-store" });
+  return { body: parse<unknown>(await response.text()), tag: response.headers.get("ETag") ?? undefined };
+}
+
 type Method = "POST" | "PUT" | "PATCH" | "DELETE";
+
+/** A changing request, as data. */
+export interface Call {
+  method: Method;
+  path: string;
+  body?: unknown;
+  ifMatch?: string;
+  /** It starts an operation, whose progress the form shows. */
+  isOperation?: true;
+}
+
+export const call = (method: Method, path: string, body?: unknown): Call => ({ method, path, body });
+
+export const changeHeaders = () => ({ ...CODED, "X-CSRF-Token": session.get()?.csrf_token ?? "" });
 
 /** Version 7. The id of a new object follows from the key, and the API lists by id. */
 export function orderedUuid(): string {
@@ -83,7 +103,8 @@ export function orderedUuid(): string {
 }
 
 /** Whether a change may have been made in spite of this error. */
-export const isUncertain = ({ problem }: ApiError) => ["unreachable", "no_quorum", "timeout"].includes(problem.code);
+export const isUncertain = ({ problem }: ApiError) =>
+  ["unreachable", "no_quorum", "timeout"].includes(problem.code) || (problem.code === "http" && problem.status >= 500);
 
 /** The idempotency keys of the open form's changes whose outcome is uncertain, by their requests. */
 export const unanswered = new Map<string, string>();
@@ -113,16 +134,15 @@ async function follow(started: Api["Operation"], onOperation: OnOperation): Prom
  * A repeat of a change whose outcome is uncertain has the same key, so the city makes that change once. `onOperation` gets each
  * state of the operation that the request starts.
  */
-export async function send<T = unknown>(
-  method: Method,
-  path: string,
-  body?: unknown,
+export async function sendCall<T = unknown>(
+  { method, path, body, ifMatch }: Call,
   onOperation?: OnOperation,
 ): Promise<T> {
   const change = JSON.stringify([method, path, body]);
   const key = unanswered.get(change) ?? orderedUuid();
   unanswered.delete(change);
-  const headers = new Headers({ ...CODED, "X-CSRF-Token": session.get()?.csrf_token ?? "", "Idempotency-Key": key });
+  const headers = new Headers({ ...changeHeaders(), "Idempotency-Key": key });
+  if (ifMatch) headers.set("If-Match", ifMatch);
   if (body !== undefined) headers.set("Content-Type", "application/json");
   if (onOperation) headers.set("Prefer", "respond-async");
   const keepKey = (error: unknown): never => {
@@ -137,9 +157,12 @@ export async function send<T = unknown>(
     // A repeat of the request returns the result.
     response = await submit();
   }
-  const text = await response.text();
+  const text = await response.text().catch(() => keepKey(unreachable()));
   return text ? parse(text) : (undefined as T);
 }
+
+export const send = <T = unknown>(method: Method, path: string, body?: unknown, onOperation?: OnOperation) =>
+  sendCall<T>({ method, path, body }, onOperation);
 
 /** For work that ends with the tab: meanwhile the browser asks before it closes or reloads the page. */
 export function needsTab<T>(work: Promise<T>): Promise<T> {
@@ -173,20 +196,22 @@ export function trackUpload<T>(name: string, onProgress: (share: number) => void
 function sendBytes<T>(method: Method, path: string, id: string, file: Blob, offset: number, { share, stop }: Upload) {
   return new Promise<T>((resolve, reject) => {
     stop.signal.throwIfAborted();
-    const call = new XMLHttpRequest();
-    stop.signal.addEventListener("abort", () => call.abort());
-    call.open(method, path);
-    call.setRequestHeader("X-Scp-Browser-Key", browserKey.get());
-    call.setRequestHeader("X-CSRF-Token", session.get()?.csrf_token ?? "");
-    if (method === "PATCH") call.setRequestHeader("X-Scp-Consistency", "stale");
-    call.setRequestHeader("X-Scp-Messages", "coded");
-    call.setRequestHeader("X-Scp-Upload", id);
-    call.setRequestHeader("Content-Type", "application/octet-stream");
-    call.upload.onprogress = (event) => share.set((offset + event.loaded) / Math.max(file.size, 1));
-    call.onerror = () => reject(unreachable());
-    call.onload = () =>
-      call.status < 300 ? resolve(parse(call.responseText)) : reject(failure(call.status, call.responseText));
-    call.send(file.slice(offset));
+    const transfer = new XMLHttpRequest();
+    stop.signal.addEventListener("abort", () => transfer.abort());
+    transfer.open(method, path);
+    transfer.setRequestHeader("X-Scp-Browser-Key", browserKey.get());
+    transfer.setRequestHeader("X-CSRF-Token", session.get()?.csrf_token ?? "");
+    if (method === "PATCH") transfer.setRequestHeader("X-Scp-Consistency", "stale");
+    transfer.setRequestHeader("X-Scp-Messages", "coded");
+    transfer.setRequestHeader("X-Scp-Upload", id);
+    transfer.setRequestHeader("Content-Type", "application/octet-stream");
+    transfer.upload.onprogress = (event) => share.set((offset + event.loaded) / Math.max(file.size, 1));
+    transfer.onerror = () => reject(unreachable());
+    transfer.onload = () =>
+      transfer.status < 300
+        ? resolve(parse(transfer.responseText))
+        : reject(failure(transfer.status, transfer.responseText));
+    transfer.send(file.slice(offset));
   });
 }
 

@@ -1,7 +1,7 @@
 // Hooks that load data. After a failed reload the last data stays, beside the error.
 import { useEffect, useLayoutEffect, useState } from "preact/hooks";
-import { type ApiError, asApiError, get, url } from "./client";
-import { onEveryChange } from "./live";
+import { type ApiError, asApiError, get, unreachable, url } from "./client";
+import { onEveryChange, reportLoad, SILENCE_MS } from "./live";
 import type { Page } from "./types";
 
 export interface Loading<T> {
@@ -12,6 +12,14 @@ export interface Loading<T> {
 /** `once` is for reads that the audit log records, or that are expensive. */
 type Freshness = "live" | "once";
 
+/** A request that never ends would prevent all later reloads. */
+function inTime<T>(work: Promise<T>): Promise<T> {
+  return new Promise((resolve, reject) => {
+    const timer = setTimeout(() => reject(unreachable()), 3 * SILENCE_MS);
+    work.then(resolve, reject).finally(() => clearTimeout(timer));
+  });
+}
+
 /** Loads again when `key` changes, and nothing without a key. */
 export function useLoad<T>(key: string | false, load: () => Promise<T>, freshness: Freshness = "live"): Loading<T> {
   const [state, setState] = useState<Loading<T> & { key?: string }>({});
@@ -20,15 +28,29 @@ export function useLoad<T>(key: string | false, load: () => Promise<T>, freshnes
   useLayoutEffect(() => {
     if (key === false) return undefined;
     let isCurrent = true;
-    const run = () =>
-      load().then(
-        (data) => isCurrent && setState({ key, data }),
-        (error) => isCurrent && setState((old) => ({ ...(old.key === key && old), key, error: asApiError(error) })),
+    let loadedAt: number | undefined;
+    const succeed = (data: T) => {
+      loadedAt = Date.now();
+      reportLoad(run);
+      setState({ key, data });
+    };
+    const fail = (error: ApiError) => {
+      // The banner covers a caller that ignores the error. That something is absent or forbidden from the start is an answer.
+      const { status } = error.problem;
+      const isAnswer = status === 404 || (loadedAt === undefined && status >= 400 && status < 500);
+      reportLoad(run, isAnswer ? undefined : { error, loadedAt });
+      setState((old) => ({ ...(old.key === key && old), key, error }));
+    };
+    const run = (): Promise<unknown> =>
+      (freshness === "live" ? inTime(load()) : load()).then(
+        (data) => isCurrent && succeed(data),
+        (error) => isCurrent && fail(asApiError(error)),
       );
     const stop = freshness === "live" ? onEveryChange(run) : void run();
     return () => {
       isCurrent = false;
       stop?.();
+      reportLoad(run);
     };
   }, [key, freshness]);
   return state.key === key ? state : {};
@@ -63,11 +85,11 @@ export async function scan<T>(path: string, count: number, matches: (item: T) =>
 const TYPING_MS = 200;
 
 /** The text, once the user has stopped typing. */
-export function useSettled(text: string): string {
+export function useSettled(text: string, delayMs = TYPING_MS): string {
   const [settled, setSettled] = useState(text);
   useEffect(() => {
-    const timer = setTimeout(() => setSettled(text), TYPING_MS);
+    const timer = setTimeout(() => setSettled(text), delayMs);
     return () => clearTimeout(timer);
-  }, [text]);
+  }, [text, delayMs]);
   return settled;
 }

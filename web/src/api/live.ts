@@ -1,7 +1,7 @@
 // Keeps the page current: every event of the city, and a timer, make the visible data load again.
 
 import { store } from "../store";
-import { asApiError, read, withKey } from "./client";
+import { type ApiError, asApiError, read, withKey } from "./client";
 import { CODED, parse } from "./coded";
 import type { Api } from "./types";
 
@@ -46,6 +46,19 @@ export interface CityState {
   /** When the state was last known to be current, by the browser's clock. */
   currentAt: number;
   answers: boolean;
+  /** Why the last status could not be read. */
+  error?: ApiError;
+  /** The server answers from a state that it has not been able to confirm for some time. */
+  isOld?: boolean;
+}
+
+/** The loads of the visible page whose last attempt has failed, each with the time of its data if it has any. */
+export const failedLoads = store<{ owner: object; error: ApiError; loadedAt?: number }[]>([]);
+
+export function reportLoad(owner: object, failure?: { error: ApiError; loadedAt?: number }): void {
+  const others = failedLoads.get().filter((it) => it.owner !== owner);
+  if (failure) failedLoads.set([...others, { owner, ...failure }]);
+  else if (others.length < failedLoads.get().length) failedLoads.set(others);
 }
 
 export const city = store<CityState | undefined>(undefined);
@@ -59,13 +72,14 @@ export async function loadStatus(): Promise<void> {
   try {
     const response = await read("/v1/status", { headers: CODED, signal: AbortSignal.timeout(SILENCE_MS) });
     const status: Api["Status"] = parse(await response.text());
-    city.set({ status, currentAt: Date.now() - Number(response.headers.get("X-Scp-Age-Ms")), answers: true });
+    const ageMs = Number(response.headers.get("X-Scp-Age-Ms"));
+    city.set({ status, currentAt: Date.now() - ageMs, answers: true, isOld: ageMs > SILENCE_MS });
   } catch (error) {
     const known = city.get();
     if (!known) throw error;
     // "http" is the error page of a proxy in front of the server.
     const { status, code } = asApiError(error).problem;
-    city.set({ ...known, answers: status !== 0 && code !== "http" });
+    city.set({ ...known, answers: status !== 0 && code !== "http", error: asApiError(error) });
   }
 }
 

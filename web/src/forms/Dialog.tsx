@@ -1,27 +1,20 @@
-// Shows a form, as a dialog or as a page: fields, what will be lost, the equivalent command, and the API's refusal.
+// Shows a form, as a dialog or as a page: fields, the consequences, the equivalent command, and the API's refusal.
 import type { ComponentChildren } from "preact";
-import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
-import { type ApiError, asApiError, isUncertain, session, unanswered } from "../api/client";
+import { useEffect, useId, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { type ApiError, asApiError, session, unanswered } from "../api/client";
 import { city, isPaused, refresh } from "../api/live";
 import { t } from "../i18n";
 import { go, route } from "../route";
 import { helpFor } from "../shell/help";
 import { useStore } from "../store";
-import { announce, Command, FieldFault, Problem } from "../ui/notices";
+import { announce, Command, Loaded, Problem } from "../ui/notices";
 import { ManualLink } from "../ui/parts";
 import { commandLine } from "./command";
 import { Input } from "./Input";
-import {
-  effectiveValues,
-  type Field,
-  type Form,
-  initialValues,
-  isPage,
-  Next,
-  type Outcome,
-  openForm,
-  visibleFields,
-} from "./model";
+import { type Form, isPage, type Outcome, openForm, type Version, visibleFields } from "./model";
+import { isGrave } from "./preview";
+import { Conflict, Consequences, type Entry, ExpectedRefusal, Fault, faultsOf, Refusal } from "./remarks";
+import { useSubmission } from "./submission";
 
 export function FormDialog() {
   const form = useStore(openForm);
@@ -55,13 +48,23 @@ export function FormPage({ form }: { form: Form }) {
   return (
     <div class="form-page" ref={page}>
       <h1>{form.title}</h1>
-      <Editor form={form} onDone={finish} onCancel={() => dismiss(form)} />
+      <Opening form={form} onDone={finish} onCancel={() => dismiss(form)} />
     </div>
   );
 }
 
 function dismiss(form: Form): void {
   if (openForm.get() === form) openForm.set(undefined);
+}
+
+/** The first field; without one, the button that Enter may safely press. */
+function focusFirst(within: Element | null | undefined): void {
+  const first = (selector: string) => within?.querySelector<HTMLElement>(selector);
+  (
+    first("input:not([type=checkbox]), select, textarea") ??
+    first(".primary") ??
+    first(".dialog-buttons button")
+  )?.focus();
 }
 
 function Dialog({ form }: { form: Form }) {
@@ -71,13 +74,7 @@ function Dialog({ form }: { form: Form }) {
   useLayoutEffect(() => {
     unanswered.clear();
     dialog.current?.showModal();
-    // The first field; without one, the button that Enter may safely press.
-    const first = (selector: string) => dialog.current?.querySelector<HTMLElement>(selector);
-    (
-      first("input:not([type=checkbox]), select, textarea") ??
-      first(".primary") ??
-      first(".dialog-buttons button")
-    )?.focus();
+    focusFirst(dialog.current);
     return () => isPaused.set(false);
   }, []);
   const close = () => dialog.current?.close();
@@ -105,7 +102,7 @@ function Dialog({ form }: { form: Form }) {
           </div>
         </div>
       ) : (
-        <Editor form={form} onDone={finish} onCancel={close} />
+        <Opening form={form} onDone={finish} onCancel={close} />
       )}
     </dialog>
   );
@@ -122,69 +119,6 @@ function reopen(form: Form, outcome: Outcome): void {
   showWhenFree();
 }
 
-function useSubmission(form: Form, onDone: (outcome: Outcome) => void) {
-  const [typed, setValues] = useState(() => initialValues(form.fields ?? {}));
-  const values = effectiveValues(form.fields ?? {}, typed);
-  const [state, setState] = useState<{ busy?: true; progress?: number; status?: ComponentChildren; error?: ApiError }>(
-    {},
-  );
-  const chosenFiles = useRef<Record<string, File | undefined>>({});
-  const set = (name: string) => (value: string, chosen?: File) => {
-    chosenFiles.current[name] = chosen;
-    setValues((old) => ({ ...old, [name]: value }));
-  };
-  const submit = async (event: Event) => {
-    event.preventDefault();
-    if (state.busy) return;
-    setState({ busy: true });
-    isPaused.set(form.loses !== undefined);
-    try {
-      const onProgress = (progress?: number, status?: ComponentChildren) => setState({ busy: true, progress, status });
-      const files = Object.fromEntries(
-        Object.entries(chosenFiles.current).filter(([name, file]) => file && values[name]),
-      );
-      const result = await form.run(values, { file: Object.values(files)[0], files, onProgress });
-      onDone(result instanceof Next ? result.outcome : {});
-    } catch (thrown) {
-      const error = asApiError(thrown);
-      if (openForm.get() === form) setState({ error });
-      else reopen(form, { show: <Problem error={error} /> });
-    }
-    isPaused.set(false);
-  };
-  return { typed, values, set, submit, ...state };
-}
-
-type Entry = [name: string, field: Field];
-
-const invalidIn = (error: ApiError | undefined, [name, field]: [string, Field]) =>
-  error?.problem.invalid?.find((it) => it.field === (field.apiName ?? name));
-
-export function Refusal({ fields, error }: { fields: Entry[]; error: ApiError }) {
-  const marked = fields.filter((field) => invalidIn(error, field));
-  const isExplained = marked.length === error.problem.invalid?.length && marked.length > 0;
-  const summary = isExplained ? t("Correct the marked fields.") : error.problem.code === "no_quorum" && t("No quorum");
-  return (
-    <div
-      class="stack"
-      ref={(it) =>
-        (isExplained ? it?.parentElement?.querySelector(".field-error") : it)?.scrollIntoView({ block: "nearest" })
-      }
-    >
-      {summary ? (
-        <p class="notice bad" role="alert">
-          {summary}
-        </p>
-      ) : (
-        <Problem error={error} />
-      )}
-      {isUncertain(error) && (
-        <p class="notice warn">{t("The change may have been made. You can submit this form again, unchanged.")}</p>
-      )}
-    </div>
-  );
-}
-
 function Waiting() {
   const answers = useStore(city)?.answers;
   return (
@@ -197,10 +131,12 @@ function Waiting() {
 export function Fields({
   of,
   error,
+  conflicts = [],
   input,
 }: {
   of: Entry[];
   error?: ApiError;
+  conflicts?: string[];
   input(entry: Entry): ComponentChildren;
 }) {
   const more = of.filter(([, field]) => field.advanced);
@@ -208,7 +144,10 @@ export function Fields({
     <>
       {of.filter(([, field]) => !field.advanced).map(input)}
       {more.length > 0 && (
-        <details class="more" open={more.some((field) => invalidIn(error, field)) || undefined}>
+        <details
+          class="more"
+          open={more.some(([name]) => conflicts.includes(name) || faultsOf(name, of, error).length > 0) || undefined}
+        >
           <summary>{t("More options")}</summary>
           {more.map(input)}
         </details>
@@ -233,32 +172,115 @@ const Sections: typeof Fields = ({ of, ...props }) => {
   );
 };
 
-function Editor({ form, onDone, onCancel }: { form: Form; onDone(outcome: Outcome): void; onCancel(): void }) {
-  const { typed, values, set, submit, busy, progress, status, error } = useSubmission(form, onDone);
-  const input = ([name, field]: [string, Field]) => {
-    const invalid = invalidIn(error, [name, field]);
-    const why = invalid && <FieldFault {...invalid} />;
-    return <Input key={name} name={name} field={field} values={typed} error={why} onValue={set(name)} />;
-  };
+interface EditorProps {
+  form: Form;
+  onDone(outcome: Outcome): void;
+  onCancel(): void;
+}
+
+/** An edit form reads its object first. */
+function Opening(props: EditorProps) {
+  const { form, onCancel } = props;
+  const [loading, setLoading] = useState<{ data?: Version; error?: ApiError }>({});
+  useEffect(() => {
+    form.load?.().then(
+      (data) => setLoading({ data }),
+      (error) => setLoading({ error: asApiError(error) }),
+    );
+  }, [form]);
+  useLayoutEffect(() => {
+    if (loading.data) focusFirst(document.querySelector("form[data-edits]"));
+  }, [loading]);
+  if (!form.load || loading.data) return <Editor {...props} opened={loading.data} />;
+  return (
+    <div class="dialog-content">
+      <div class="dialog-body">
+        <Loaded from={loading}>{() => null}</Loaded>
+      </div>
+      <div class="dialog-buttons">
+        <button type="button" onClick={onCancel}>
+          {t("Cancel")}
+        </button>
+      </div>
+    </div>
+  );
+}
+
+const reveal = (element: HTMLElement | null) => element?.scrollIntoView({ block: "nearest" });
+
+function Editor({ form: declared, opened, onDone, onCancel }: EditorProps & { opened?: Version }) {
+  const onFailure = (error: ApiError) =>
+    openForm.get() === declared || reopen(declared, { show: <Problem error={error} /> });
+  const submission = useSubmission(declared, opened, { onDone, onFailure, isOpen: () => openForm.get() === declared });
+  const { form, typed, values, set, submit, conflicts, preview, isDue, name, busy, progress, status, error, held } =
+    submission;
+  /** The field that is being typed in. Its value is not finished, so an expected refusal does not mark it. */
+  const [typing, setTyping] = useState<string>();
+  const expected = isDue || busy ? undefined : preview?.refusal;
   const fields = visibleFields(form.fields ?? {}, typed);
+  const input = ([key, field]: Entry) => {
+    const faults = faultsOf(key, fields, error ?? (key === typing ? undefined : expected));
+    const remark = conflicts.includes(key) ? (
+      <Conflict field={field} onValue={set(key)} />
+    ) : (
+      faults.length > 0 &&
+      faults.map((it, at) => (
+        <span key={at} class="fault">
+          <Fault field={field} invalid={it} />
+        </span>
+      ))
+    );
+    return <Input key={key} name={key} field={field} values={typed} error={remark} onValue={set(key)} />;
+  };
+  const onInput = ({ target }: Event) =>
+    setTyping(target instanceof HTMLSelectElement ? undefined : (target as HTMLInputElement).name);
   const Layout = isPage(form) ? Sections : Fields;
-  const name = form.confirm?.(values);
+  const isSending = busy && !submission.isChecking;
+  const warning = form.warning?.(values);
+  const isDangerous = form.destructive || form.loses || name || preview?.consequences.some(isGrave);
   // An empty field stands in the command as its name in capitals.
   const missing = fields.filter(([key, field]) => !field.optional && !values[key]);
   const command = form.command({ ...values, ...Object.fromEntries(missing.map(([key]) => [key, key.toUpperCase()])) });
   return (
-    <form class="dialog-content" onSubmit={submit}>
-      <div class="dialog-body">
+    <form
+      class="dialog-content"
+      data-edits={!!opened || undefined}
+      data-refused={!!expected || undefined}
+      onSubmit={submit}
+    >
+      <div class="dialog-body" onInput={onInput} onFocusIn={() => setTyping(undefined)}>
         {form.intro && <div class="intro">{form.intro}</div>}
         {form.loses && (
           <div class="notice bad" aria-live="polite">
             {form.loses(values)}
           </div>
         )}
-        <Layout of={fields} error={error} input={input} />
-        {name && input(["confirmation", { label: t("Type {name} to confirm", { name }) }])}
+        <Layout of={fields} error={error ?? expected} conflicts={conflicts} input={input} />
+        <div class="preview stack" aria-live="polite" aria-busy={isDue}>
+          {warning && <div class="notice warn">{warning}</div>}
+          {preview && <Consequences of={preview} />}
+          {expected && !error && <ExpectedRefusal fields={fields} error={expected} />}
+          {held && (
+            <p class="notice warn held" ref={reveal}>
+              {held}
+            </p>
+          )}
+        </div>
+        {name && (
+          <Input
+            name="confirmation"
+            field={{ label: t("Type {name} to confirm", { name }) }}
+            values={{ confirmation: submission.confirmation }}
+            onValue={submission.setConfirmation}
+          />
+        )}
         {command && <Command label={t("The same on the command line")} line={commandLine(command)} />}
         {error && <Refusal fields={fields} error={error} />}
+        {error && submission.uncertain && (
+          <p class="notice warn" ref={reveal}>
+            {t("The change may have been made. You can submit this form again, unchanged.")}
+          </p>
+        )}
       </div>
       <div class="dialog-buttons">
         {status && (
@@ -266,17 +288,17 @@ function Editor({ form, onDone, onCancel }: { form: Form; onDone(outcome: Outcom
             {status}
           </div>
         )}
-        {busy && <Waiting />}
+        {isSending && <Waiting />}
         {(form.manual || isPage(form)) && <ManualLink page={form.manual ?? helpFor(route.get())} />}
         {busy && <progress value={progress} aria-label={t("Working…")} />}
         <button type="button" onClick={onCancel}>
-          {busy ? t("Close") : t("Cancel")}
+          {isSending ? t("Close") : t("Cancel")}
         </button>
         <button
           type="submit"
-          class={form.loses ? "danger" : "primary"}
-          aria-disabled={busy}
-          disabled={!!name && values.confirmation !== name}
+          class={isDangerous ? "danger" : "primary"}
+          aria-disabled={busy || submission.isUnread}
+          disabled={submission.isUnconfirmed}
         >
           {form.verb}
         </button>

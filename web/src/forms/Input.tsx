@@ -3,6 +3,7 @@ import type { ComponentChildren, InputHTMLAttributes } from "preact";
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useItems } from "../api/hooks";
 import { t } from "../i18n";
+import { Said } from "../ui/notices";
 import { type Field, initialValues, readRows, type Values, visibleFields } from "./model";
 
 interface Props {
@@ -18,6 +19,11 @@ type Shared = Pick<InputHTMLAttributes, "id" | "name" | "required" | "aria-inval
 export function Input(props: Props) {
   const { name, field, error } = props;
   const id = useId();
+  const fault = field.check?.(props.values[name] ?? "") || "";
+  useLayoutEffect(
+    () => (document.getElementById(id) as HTMLInputElement | null)?.setCustomValidity(fault),
+    [id, fault],
+  );
   if (field.rows) return <Rows {...props} {...field.rows} />;
   const shared: Shared = {
     id,
@@ -110,6 +116,7 @@ function LoadText({ field, onValue }: Props) {
 
 function Box({ name, field, values, onValue, shared }: Props & { shared: Shared }) {
   const value = values[name] ?? "";
+  const [isPasteRefused, setPasteRefused] = useState(false);
   if (field.type === "lines") {
     return (
       <textarea
@@ -138,30 +145,48 @@ function Box({ name, field, values, onValue, shared }: Props & { shared: Shared 
       <input {...shared} type="file" accept={field.accept} onChange={(it) => choose(it.currentTarget.files?.[0])} />
     );
   }
+  // The browser would turn the line breaks into blanks, which only a list can bear.
+  const onPaste = (event: ClipboardEvent) => {
+    const isRefused = !field.parse && /[\r\n]/.test(event.clipboardData?.getData("text").trim() ?? "");
+    setPasteRefused(isRefused);
+    if (isRefused) event.preventDefault();
+  };
   return (
-    <input
-      {...shared}
-      // Preact's types accept only one literal here, from which they derive the allowed roles.
-      type={(field.type ?? "text") as "text"}
-      placeholder={field.placeholder}
-      min={field.min}
-      max={field.max}
-      step={field.step}
-      autocomplete={field.autocomplete ?? "off"}
-      autocapitalize="none"
-      spellcheck={false}
-      value={value}
-      onInput={(it) => onValue(it.currentTarget.value)}
-    />
+    <>
+      <input
+        {...shared}
+        // Preact's types accept only one literal here, from which they derive the allowed roles.
+        type={(field.type ?? "text") as "text"}
+        placeholder={field.placeholder}
+        min={field.min}
+        max={field.max}
+        step={field.step}
+        autocomplete={field.autocomplete ?? "off"}
+        autocapitalize="none"
+        spellcheck={false}
+        value={value}
+        onInput={(it) => onValue(it.currentTarget.value)}
+        onPaste={onPaste}
+        onKeyDown={() => setPasteRefused(false)}
+      />
+      {isPasteRefused && (
+        <p class="field-error" role="alert">
+          {t("This field takes one line. The text with several lines was not pasted.")}
+        </p>
+      )}
+    </>
   );
 }
 
 function Select({ name, field, values, onValue, shared }: Props & { shared: Shared }) {
   const { source } = field;
-  const { data } = useItems<never>(source ? source.path(values) : false);
+  const { data, error } = useItems<never>(source ? source.path(values) : false);
   const loaded = (data ?? []).flatMap((item) => source?.choice(item, values) || []);
   loaded.sort((a, b) => (a.rank ?? 0) - (b.rank ?? 0) || a.text.localeCompare(b.text, "en", { numeric: true }));
   const choices = [...(field.choices ?? []), ...loaded];
+  const present = field.initial ?? "";
+  if (field.isStored && !choices.some((it) => it.value === present))
+    choices.unshift({ value: present, text: present || t("None") });
   const value = values[name] ?? "";
   const isSettled = !source || data !== undefined;
   const wanted = [value, source?.preferred].map((it) => choices.find((choice) => choice.value === it));
@@ -171,13 +196,23 @@ function Select({ name, field, values, onValue, shared }: Props & { shared: Shar
   });
   return (
     <>
-      <select {...shared} value={value} aria-busy={!isSettled} onChange={(it) => onValue(it.currentTarget.value)}>
+      <select
+        {...shared}
+        value={value}
+        aria-busy={!isSettled && !error}
+        onChange={(it) => onValue(it.currentTarget.value)}
+      >
         {choices.map((choice) => (
           <option key={choice.value} value={choice.value}>
             {choice.text}
           </option>
         ))}
       </select>
+      {error && (
+        <p class="field-error">
+          <Said text={error.message} />
+        </p>
+      )}
       {isSettled && choices.length === 0 && (
         <p class="field-error">{source?.empty ?? t("There is nothing to choose yet. Create it first.")}</p>
       )}

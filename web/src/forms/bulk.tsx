@@ -5,6 +5,7 @@ import { type Label, t } from "../i18n";
 import type { Offered } from "../ui/Actions";
 import { Problem } from "../ui/notices";
 import { type Action, type Context, type Form, initialValues, thenShow, type Values } from "./model";
+import { submitForm } from "./submission";
 
 /** The actions that need no decision for each object, and show no secret. */
 const LABELS: Label[] = ["Start", "Stop", "Restart", "Protect from deletion", "Allow deletion", "Delete"];
@@ -41,7 +42,7 @@ function runner(steps: Step[]) {
     for (const { item, form, values } of steps.slice(next)) {
       onProgress(next / steps.length, `${t("Keep this tab open.")} ${item.name}`);
       try {
-        await form.run(values, { files: {}, onProgress: () => undefined });
+        await submitForm(form, values);
       } catch (thrown) {
         const error = asApiError(thrown);
         if (isUncertain(error) || error.problem.status === 401) throw error;
@@ -69,20 +70,7 @@ function runner(steps: Step[]) {
 function formOf(label: string, items: Named[], steps: Step[]): Form {
   const included = new Set(steps.map((it) => it.item));
   const skipped = items.filter((it) => !included.has(it));
-  // Projects differ in how long their trash keeps an object.
-  const projects = new Set<string | undefined>();
-  const examples = steps.filter(({ item }, at) => {
-    const isNew = !projects.has(item.project?.id);
-    projects.add(item.project?.id);
-    return isNew || at < NAMES_SHOWN;
-  });
-  const losses = () =>
-    examples.map(({ item, form, values }) => (
-      <p key={item.id}>
-        <strong>{item.name}</strong>: {form.loses?.(values)}
-      </p>
-    ));
-  const isDestructive = steps.some((it) => it.form.loses);
+  const isDestructive = steps.some((it) => it.form.destructive);
   const intro = (
     <div class="stack">
       <strong>{names([...included])}</strong>
@@ -102,7 +90,10 @@ function formOf(label: string, items: Named[], steps: Step[]): Form {
     verb: label,
     intro,
     outcome: steps.length === 0 ? { show: intro } : undefined,
-    loses: isDestructive ? losses : undefined,
+    destructive: isDestructive || undefined,
+    independent: true,
+    warning: () => steps[0]?.form.warning?.(steps[0].values),
+    preview: () => steps.map(({ form, values }) => (form.requests ?? form.preview)?.(values)),
     confirm: () => isDestructive && String(steps.length),
     command: () => false,
     run: (values, context) => needsTab(run(values, context)),

@@ -40,10 +40,16 @@ export const gibToMib = (gib: string) => Math.round(Number(gib) * 1024);
 
 export const splitList = (text: string) => text.split(/[\s,]+/).filter(Boolean);
 
-/** Lines of NAME=VALUE. */
-export function readPairs(text: string): Record<string, string> {
-  const lines = text.split("\n").map((line) => line.trim().split("="));
-  return Object.fromEntries(
-    lines.filter((parts) => parts.join("=")).map(([name, ...value]) => [name, value.join("=")]),
-  );
-}
+const pairsIn = (text: string) =>
+  text
+    .split(/\r?\n/)
+    .filter((line) => line.trim())
+    .map((line) => line.split("="));
+
+/** Lines of NAME=VALUE. A value keeps its blanks. */
+export const readPairs = (text: string): Record<string, string> =>
+  Object.fromEntries(pairsIn(text).map(([name = "", ...value]) => [name.trim(), value.join("=")]));
+
+/** Whether `readPairs` loses nothing of the text. */
+export const arePairs = (text: string) =>
+  pairsIn(text).every((parts) => parts.length > 1) && Object.keys(readPairs(text)).length === pairsIn(text).length;

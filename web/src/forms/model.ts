@@ -1,7 +1,7 @@
-// A form as data: its fields, its scpctl command, and its request. Dialog.tsx shows it.
+// A form as data: its fields, its scpctl command, and its requests. Dialog.tsx shows it.
 import type { ComponentChildren } from "preact";
 import { may, projectName, projects, scope } from "../api/access";
-import { url } from "../api/client";
+import { type Call, url } from "../api/client";
 import type { Named } from "../api/types";
 import { t } from "../i18n";
 import { store } from "../store";
@@ -15,6 +15,20 @@ export interface Choice {
   /** Choices from the API are sorted by this, and then by their text. */
   rank?: number;
 }
+
+/** `factor` is the number of the API's units in one of the field's. */
+export interface Unit {
+  symbol: string;
+  factor: number;
+}
+
+export const GIB: Unit = { symbol: "GiB", factor: 1024 };
+export const MINUTES: Unit = { symbol: "min", factor: 60 };
+export const HOURS: Unit = { symbol: "h", factor: 3600 };
+export const DAYS: Unit = { symbol: "d", factor: 86_400 };
+
+/** A field's text in the API's unit, to the nearest whole number. */
+export const fromUnit = (unit: Unit, text: string) => Math.round(Number(text) * unit.factor);
 
 export interface Field {
   label: string;
@@ -36,6 +50,14 @@ export interface Field {
   optional?: true;
   /** The field's name in the API's errors, where it is not the field's key. */
   apiName?: string;
+  /** Of a number whose unit is not the API's. */
+  unit?: Unit;
+  /** Why the text cannot be sent, if the API would never see the fault. */
+  check?(text: string): string | false;
+  /** In an edit form: the API's value, where it is not the text, the number or the state of the box. */
+  parse?(text: string): unknown;
+  /** Set by `editing`: the initial value is the present one, and stays even if it is not among the choices. */
+  isStored?: true;
   min?: number | string;
   max?: number | string;
   step?: number | "any";
@@ -76,7 +98,39 @@ export interface Outcome {
   show?: ComponentChildren;
 }
 
-export interface Form<K extends string = string> {
+/** Requests in their order. Nested lists are flattened, and `false` is left out. */
+export type Calls = Call | false | undefined | Calls[];
+
+export const callsOf = (calls: Calls): Call[] => (Array.isArray(calls) ? calls.flatMap(callsOf) : calls ? [calls] : []);
+
+/** The parts of an edit form that follow from one reading of its object. */
+export interface Version {
+  fields: Fields;
+  command(values: Values): Words | false;
+  requests(values: Values): Calls;
+}
+
+interface Declared<K extends string> {
+  /** Both previewed and submitted. It is called at each rendering, and returns the same for the same values. */
+  requests(values: Values<K>): Calls;
+  /** Gets the answer to the first request, and the notes of operations. */
+  done?(answer: never, values: Values<K>, notes: string[]): Next | false | undefined;
+  run?: undefined;
+  preview?: undefined;
+}
+
+/** Only for uploads, downloads, logins, tests, and requests that depend on earlier answers. */
+interface Scripted<K extends string> {
+  run(values: Values<K>, context: Context): Promise<unknown>;
+  /** Those of its requests that are known in advance. */
+  preview?(values: Values<K>): Calls;
+  requests?: undefined;
+  done?: undefined;
+}
+
+export type Form<K extends string = string> = Layout<K> & (Declared<K> | Scripted<K>);
+
+interface Layout<K extends string> {
   title: string;
   /** The submit button; the label of the action when absent. */
   verb?: string;
@@ -84,17 +138,27 @@ export interface Form<K extends string = string> {
   manual?: string;
   intro?: ComponentChildren;
   fields?: Record<K, Field | false>;
-  /** What will be lost. It makes the form a destructive one. */
+  /** A fact that no server can know. The server states all other consequences. */
+  warning?(values: Values<K>): ComponentChildren;
+  /** @deprecated The server states the consequences. */
   loses?(values: Values<K>): ComponentChildren;
-  /** A name to type first, for a loss that cannot be undone. */
+  /** A name to type first, even if there is no preview. A consequence that cannot be undone asks for one by itself. */
   confirm?(values: Values<K>): string | false;
   /** Of a request that ended after its dialog was closed: the dialog shows only this. */
   outcome?: Outcome;
   command(values: Values<K>): Words | false;
-  run(values: Values<K>, context: Context): Promise<unknown>;
+  /** An edit form with sections has to say so: its fields are not known when it opens. */
+  page?: true;
+  /** Set by `destructive`. */
+  destructive?: true;
+  /** Set by `editing`. */
+  load?(): Promise<Version>;
+  /** Of a bulk action: a refused request does not stop the others. */
+  independent?: true;
 }
 
 export interface Action {
+  edits?: true;
   label: string;
   form(): Form;
   destructive?: true;
@@ -107,7 +171,7 @@ export function action<K extends string>(label: string, form: () => Form<K>): Ac
 }
 
 export const destructive = <K extends string>(label: string, form: () => Form<K>): Action => ({
-  ...action(label, form),
+  ...action<K>(label, () => ({ ...form(), destructive: true })),
   destructive: true,
 });
 
@@ -134,10 +198,18 @@ export const numberField = (label: string, initial: number, min: number, max?: n
   max,
 });
 
-/** In GiB, with fractions. */
-export const sizeField = (label: string, initialMib: number, apiName: string): Field => ({
-  ...numberField(`${label} (GiB)`, initialMib / 1024, 0),
+/** A number with fractions. `initial` is in the API's unit, and the label has to name the field's. */
+export const unitField = (label: string, unit: Unit, initial?: number | null): Field => ({
+  label,
+  type: "number",
+  initial: typeof initial === "number" ? String(initial / unit.factor) : "",
+  min: 0,
   step: "any",
+  unit,
+});
+
+export const sizeField = (label: string, initialMib: number, apiName?: string): Field => ({
+  ...unitField(`${label} (GiB)`, GIB, initialMib),
   apiName,
 });
 
@@ -196,7 +268,8 @@ export function section<K extends string>(title: string, fields: Record<K, Field
 }
 
 export const isPage = (form: Form | undefined) =>
-  !form?.outcome && Object.values(form?.fields ?? {}).some((field) => field && field.section !== undefined);
+  !form?.outcome &&
+  (!!form?.page || Object.values(form?.fields ?? {}).some((field) => field && field.section !== undefined));
 
 export const fileField = (label: string, accept?: string): Field => ({ label, type: "file", accept });
 

@@ -1,5 +1,5 @@
 // For forms that start an operation: its uploaded dump, its progress and its notes.
-import { asApiError, send, upload, url } from "../api/client";
+import { asApiError, type Call, call, sendCall, upload, url } from "../api/client";
 import type { Api } from "../api/types";
 import { t } from "../i18n";
 import { Said } from "../ui/notices";
@@ -30,8 +30,14 @@ export async function storeFile(project: string | undefined, { file, onProgress 
   return file && uploaded.get(file);
 }
 
-/** Returns when the operation has succeeded. */
-export async function operate<T = Api["Operation"]>(path: string, body: unknown, { file, onProgress }: Context) {
+/** For `requests`: the form shows the operation's progress, and is done when the operation has succeeded. */
+export const operation = (path: string, body?: unknown): Call => ({ ...call("POST", path, body), isOperation: true });
+
+/** The same for `run`. */
+export const operate = <T = Api["Operation"]>(path: string, body: unknown, context: Context) =>
+  perform<T>(operation(path, body), context);
+
+export async function perform<T>(request: Call, { file, onProgress }: Context) {
   let notes: string[] = [];
   const show = ({ report, progress, obstacle, error }: Api["Operation"]) => {
     notes = report.notes ?? [];
@@ -40,7 +46,7 @@ export async function operate<T = Api["Operation"]>(path: string, body: unknown,
     const lines = notes.slice(-RECENT_NOTES).concat(obstacle?.detail ?? report.waiting_for ?? []);
     onProgress(progress?.total_bytes ? progress.done_bytes / progress.total_bytes : undefined, paragraphs(lines));
   };
-  const response = await send<T>("POST", path, body, show).catch((error) => {
+  const response = await sendCall<T>(request, show).catch((error) => {
     if (file && asApiError(error).problem.status === 404) uploaded.delete(file);
     throw error;
   });

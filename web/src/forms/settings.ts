@@ -1,10 +1,8 @@
-// Forms that edit stored settings, and send only what the user has changed.
+// Fields for stored settings.
 import { t } from "../i18n";
 import { word } from "../i18n/words";
-import type { Words } from "./command";
-import { checkboxField, type Field, type Form, textFileField, type Values } from "./model";
-
-type Setting = Field & { flag: string };
+import { arePairs, readPairs, splitList } from "./command";
+import { checkboxField, type Field, textFileField, type Values } from "./model";
 
 export const textField = (label: string, initial?: string | null, hint?: string): Field => ({
   label,
@@ -34,31 +32,25 @@ export const wordChoices = (...keywords: string[]) => keywords.map((value) => ({
 
 export const yesOrNo = (isSo?: boolean | null) => (isSo ? t("Yes") : t("No"));
 
-/** `flag` is scpctl's option, with `%` for the value: `--delay=%s`. That of a secret names a file instead. */
-export const setting = (flag: string, field: Field): Setting => ({ ...field, flag });
+/** Words between commas or blanks. */
+export const listField = (label: string, initial?: string[] | null, hint?: string): Field => ({
+  ...textField(label, initial?.join(", "), hint),
+  parse: splitList,
+});
 
-/** The `fields`, `command` and `run` of a form. The keys of `fields` are those of the request's body. */
-export function editing<Body>(
-  words: Words,
-  fields: { [K in keyof Body]?: Setting | false },
-  save: (body: Body) => Promise<unknown>,
-): Pick<Form, "fields" | "command" | "run" | "verb"> {
-  const all = fields as Record<string, Setting | false>;
-  const changes = (values: Values) =>
-    Object.entries(all).flatMap(([key, field]) => {
-      const text = values[key] ?? "";
-      if (!field || text === (field.initial ?? "")) return [];
-      const value = field.type === "checkbox" ? text !== "" : field.type === "number" ? Number(text) : text;
-      return [{ key, value, flag: field.flag.replace("%", () => String(value)) }];
-    });
-  return {
-    verb: t("Save"),
-    fields: all,
-    command: (values) => changes(values).length > 0 && [words, changes(values).map((it) => it.flag)],
-    run: async (values) =>
-      changes(values).length > 0 && save(Object.fromEntries(changes(values).map((it) => [it.key, it.value])) as Body),
-  };
-}
+/** Lines of NAME=VALUE. */
+export const pairsField = (label: string, initial: Values = {}, hint?: string): Field => ({
+  ...textField(
+    label,
+    Object.entries(initial)
+      .map((pair) => pair.join("="))
+      .join("\n"),
+    hint,
+  ),
+  type: "lines",
+  parse: readPairs,
+  check: (text) => !arePairs(text) && t("Write each line as NAME=VALUE, and each name once."),
+});
 
 export async function base64(blob: Blob): Promise<string> {
   if (blob.size > 2 ** 20) throw new Error(t("The file is larger than 1 MiB."));

@@ -62,8 +62,6 @@ export const catalog: Catalog = {
   Administrator: "Διαχειριστής",
   "All data on it is removed ({size}).": "Αφαιρούνται όλα τα δεδομένα ({size}).",
   "All events": "Όλα τα συμβάντα",
-  "All its tables, users and backups are removed.":
-    "Αφαιρούνται όλοι οι πίνακες, οι χρήστες και τα αντίγραφα ασφαλείας της.",
   "All projects": "Όλα τα έργα",
   "Allocated capacity": "Δεσμευμένη χωρητικότητα",
   "Allow deletion": "Άρση προστασίας",
@@ -314,8 +312,6 @@ export const catalog: Catalog = {
     "Κάθε αντίγραφο και αντίγραφο ασφαλείας, με τον διακομιστή και τη χώρα του.",
   "Every server has this console.": "Κάθε διακομιστής έχει αυτή την κονσόλα.",
   "Existing port": "Υπάρχουσα θύρα",
-  "Existing VMs keep their size.": "Οι υπάρχουσες VM κρατούν το μέγεθός τους.",
-  "Existing VMs still accept the key.": "Οι υπάρχουσες VM εξακολουθούν να δέχονται το κλειδί.",
   "Existing volume": "Υπάρχων τόμος",
   Expires: "Λήξη",
   "External network": "Εξωτερικό δίκτυο",
@@ -379,16 +375,10 @@ export const catalog: Catalog = {
   "It is then reachable from outside the city.": "Τότε είναι προσβάσιμη εκτός της πόλης.",
   "It was deleted, or you have no role in its project.": "Διαγράφηκε ή δεν έχετε ρόλο στο έργο του.",
   "It was in {network}.": "Ήταν στο {network}.",
-  "Its address stops answering, and its releases are removed. Its databases and shares stay.":
-    "Η διεύθυνσή της παύει να αποκρίνεται και οι εκδόσεις της αφαιρούνται. Οι βάσεις και οι κοινόχρηστοι χώροι παραμένουν.",
-  "Its address stops answering. The VMs stay.": "Η διεύθυνσή του παύει να αποκρίνεται. Οι VM παραμένουν.",
   "Its package and variables become a new release. Databases and shares keep their present contents.":
     "Το πακέτο και οι μεταβλητές της γίνονται νέα έκδοση. Οι βάσεις και οι κοινόχρηστοι χώροι κρατούν το τρέχον περιεχόμενο.",
   "Its replicas move to other disks, and its capacity is no longer offered.":
     "Τα αντίγραφά του μεταφέρονται σε άλλους δίσκους και η χωρητικότητά του δεν διατίθεται πλέον.",
-  "Its roles and its trash are removed. Its workloads have to be deleted first.":
-    "Οι ρόλοι και ο κάδος του αφαιρούνται. Οι φόρτοι εργασίας του πρέπει να διαγραφούν πρώτα.",
-  "Its rules are removed.": "Οι κανόνες της αφαιρούνται.",
   "Its services are unavailable until it has started again. Its disks stay.":
     "Οι υπηρεσίες της δεν διατίθενται μέχρι να ξεκινήσει ξανά. Οι δίσκοι της παραμένουν.",
   "Join token": "Διακριτικό ένταξης",
@@ -453,7 +443,6 @@ export const catalog: Catalog = {
   No: "Όχι",
   "No backup yet": "Δεν υπάρχει ακόμη αντίγραφο ασφαλείας",
   "No events yet.": "Δεν υπάρχουν ακόμη συμβάντα.",
-  "No floating IP can be taken from it any more.": "Δεν θα δίνονται πλέον κινητές IP από αυτό.",
   "No manifest (.mf) has a digest of {name}, so it is not checked.":
     "Κανένα αρχείο .mf δεν έχει άθροισμα ελέγχου του {name}, οπότε δεν ελέγχεται.",
   "No other server has these yet: {names}.": "Κανένας άλλος διακομιστής δεν έχει ακόμη: {names}.",
@@ -461,8 +450,6 @@ export const catalog: Catalog = {
   "No spare capacity": "Χωρίς εφεδρική χωρητικότητα",
   "No variables are set. Those of databases are added automatically.":
     "Δεν έχουν οριστεί μεταβλητές. Εκείνες των βάσεων προστίθενται αυτόματα.",
-  "No VM or volume can start from it any more.":
-    "Καμία VM και κανένας τόμος δεν θα μπορεί πλέον να ξεκινήσει από αυτήν.",
   "Nobody has a role in this project yet.": "Κανείς δεν έχει ακόμη ρόλο σε αυτό το έργο.",
   None: "Κανένα",
   "Not found": "Δεν βρέθηκε",
@@ -632,8 +619,6 @@ export const catalog: Catalog = {
   "System disk": "Δίσκος συστήματος",
   "Take a snapshot": "Λήψη στιγμιοτύπου",
   "Text of the treaty": "Κείμενο της συμφωνίας",
-  "The address is released, and another project may get it.":
-    "Η διεύθυνση αποδεσμεύεται και μπορεί να δοθεί σε άλλο έργο.",
   "The advisor found nothing to change.": "Η ανάλυση δεν βρήκε κάτι που να χρειάζεται αλλαγή.",
   "The advisor's findings": "Ευρήματα της ανάλυσης",
   "An unplugged network card of the export stays unplugged, unless you choose a network for it.":
@@ -659,7 +644,6 @@ export const catalog: Catalog = {
   "The log is empty.": "Η καταγραφή είναι κενή.",
   "The machines of the city. Each one runs workloads and answers any request.":
     "Τα μηχανήματα της πόλης. Καθένα εκτελεί φόρτους εργασίας και απαντά σε κάθε αίτημα.",
-  "The network and its address ranges are removed.": "Το δίκτυο και τα εύρη διευθύνσεών του αφαιρούνται.",
   "The original has {size}. An operator can add that size.":
     "Το πρωτότυπο έχει {size}. Ένας χειριστής μπορεί να προσθέσει αυτό το μέγεθος.",
   "The password alone is then enough to log in.": "Τότε ο κωδικός πρόσβασης αρκεί για τη σύνδεση.",
@@ -681,15 +665,11 @@ export const catalog: Catalog = {
   "The user loses the access that this role gives.": "Ο χρήστης χάνει την πρόσβαση που δίνει αυτός ο ρόλος.",
   "The user name or the password is wrong.": "Το όνομα χρήστη ή ο κωδικός πρόσβασης είναι λάθος.",
   "The user's API tokens are revoked too.": "Ανακαλούνται και τα διακριτικά API του χρήστη.",
-  "The user's roles and API tokens are removed. What the user created stays.":
-    "Οι ρόλοι και τα διακριτικά API του χρήστη αφαιρούνται. Ό,τι δημιούργησε παραμένει.",
   "The VM gets no more connections from this load balancer.":
     "Η VM δεν θα λαμβάνει πλέον συνδέσεις από αυτόν τον εξισορροπητή.",
   "The VM has to be stopped.": "Η VM πρέπει να είναι σταματημένη.",
   "The VM is no longer reachable at this address.": "Η VM δεν θα είναι πλέον προσβάσιμη σε αυτή τη διεύθυνση.",
   "The VM is not running": "Η VM δεν εκτελείται",
-  "The VM is switched off, and loses its boot disk and its addresses.":
-    "Η VM σβήνει και χάνει τον δίσκο εκκίνησης και τις διευθύνσεις της.",
   "The VM moves to another server while it runs. It pauses for a moment.":
     "Η VM μεταφέρεται σε άλλον διακομιστή ενώ λειτουργεί. Σταματά για μια στιγμή.",
   "The whole city": "Όλη η πόλη",
@@ -705,7 +685,6 @@ export const catalog: Catalog = {
     "Δημιουργείται νέα βάση με τα δεδομένα εκείνης της στιγμής. Η τρέχουσα μένει ως έχει.",
   "This creates a new release.": "Αυτό δημιουργεί νέα έκδοση.",
   "This page does not exist, or your roles do not allow it.": "Η σελίδα δεν υπάρχει ή οι ρόλοι σας δεν την επιτρέπουν.",
-  "This project has no trash: the deletion is final.": "Αυτό το έργο δεν έχει κάδο: η διαγραφή είναι οριστική.",
   "This server does not answer.": "Αυτός ο διακομιστής δεν αποκρίνεται.",
   "This server lacks some entries. Another server may have them.":
     "Από αυτόν τον διακομιστή λείπουν εγγραφές. Ίσως τις έχει άλλος.",

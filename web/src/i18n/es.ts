@@ -61,7 +61,6 @@ export const catalog: Catalog = {
   Administrator: "Administrador",
   "All data on it is removed ({size}).": "Se eliminan todos sus datos ({size}).",
   "All events": "Todos los eventos",
-  "All its tables, users and backups are removed.": "Se eliminan todas sus tablas, usuarios y copias de seguridad.",
   "All projects": "Todos los proyectos",
   "Allocated capacity": "Capacidad asignada",
   "Allow deletion": "Permitir la eliminación",
@@ -312,8 +311,6 @@ export const catalog: Catalog = {
     "Cada réplica y copia de seguridad, con su servidor y su país.",
   "Every server has this console.": "Todos los servidores tienen esta consola.",
   "Existing port": "Puerto existente",
-  "Existing VMs keep their size.": "Las VM existentes conservan su tamaño.",
-  "Existing VMs still accept the key.": "Las VM existentes siguen aceptando la clave.",
   "Existing volume": "Volumen existente",
   Expires: "Caduca",
   "External network": "Red externa",
@@ -377,16 +374,10 @@ export const catalog: Catalog = {
   "It is then reachable from outside the city.": "Así es accesible desde fuera de la ciudad.",
   "It was deleted, or you have no role in its project.": "Se eliminó, o usted no tiene un rol en su proyecto.",
   "It was in {network}.": "Estaba en {network}.",
-  "Its address stops answering, and its releases are removed. Its databases and shares stay.":
-    "Su dirección deja de responder y sus versiones se eliminan. Sus bases de datos y recursos compartidos se conservan.",
-  "Its address stops answering. The VMs stay.": "Su dirección deja de responder. Las VM se conservan.",
   "Its package and variables become a new release. Databases and shares keep their present contents.":
     "Su paquete y sus variables pasan a ser una nueva versión. Las bases de datos y los recursos compartidos conservan su contenido actual.",
   "Its replicas move to other disks, and its capacity is no longer offered.":
     "Sus réplicas pasan a otros discos y su capacidad deja de ofrecerse.",
-  "Its roles and its trash are removed. Its workloads have to be deleted first.":
-    "Se eliminan sus roles y su papelera. Antes hay que eliminar sus cargas de trabajo.",
-  "Its rules are removed.": "Se eliminan sus reglas.",
   "Its services are unavailable until it has started again. Its disks stay.":
     "Sus servicios no están disponibles hasta que vuelva a iniciarse. Sus discos se conservan.",
   "Join token": "Token de unión",
@@ -452,7 +443,6 @@ export const catalog: Catalog = {
   No: "No",
   "No backup yet": "Aún no hay copia de seguridad",
   "No events yet.": "Aún no hay eventos.",
-  "No floating IP can be taken from it any more.": "Ya no se podrán obtener IP flotantes de esta red.",
   "No manifest (.mf) has a digest of {name}, so it is not checked.":
     "Ningún manifiesto (.mf) tiene una suma de verificación de {name}, así que no se comprueba.",
   "No other server has these yet: {names}.": "Ningún otro servidor tiene aún: {names}.",
@@ -460,7 +450,6 @@ export const catalog: Catalog = {
   "No spare capacity": "Sin capacidad de reserva",
   "No variables are set. Those of databases are added automatically.":
     "No hay variables definidas. Las de las bases de datos se añaden automáticamente.",
-  "No VM or volume can start from it any more.": "Ya no se podrán crear VM ni volúmenes a partir de ella.",
   "Nobody has a role in this project yet.": "Nadie tiene aún un rol en este proyecto.",
   None: "Ninguno",
   "Not found": "No encontrado",
@@ -629,7 +618,6 @@ export const catalog: Catalog = {
   "System disk": "Disco del sistema",
   "Take a snapshot": "Crear una instantánea",
   "Text of the treaty": "Texto del convenio",
-  "The address is released, and another project may get it.": "La dirección se libera y otro proyecto puede recibirla.",
   "The advisor found nothing to change.": "El asesor no encontró nada que cambiar.",
   "The advisor's findings": "Hallazgos del asesor",
   "An unplugged network card of the export stays unplugged, unless you choose a network for it.":
@@ -655,7 +643,6 @@ export const catalog: Catalog = {
   "The log is empty.": "El registro está vacío.",
   "The machines of the city. Each one runs workloads and answers any request.":
     "Las máquinas de la ciudad. Cada una ejecuta cargas de trabajo y responde a cualquier petición.",
-  "The network and its address ranges are removed.": "Se eliminan la red y sus rangos de direcciones.",
   "The original has {size}. An operator can add that size.":
     "El original tiene {size}. Un operador puede añadir ese tamaño.",
   "The password alone is then enough to log in.": "Entonces basta la contraseña para iniciar sesión.",
@@ -677,15 +664,11 @@ export const catalog: Catalog = {
   "The user loses the access that this role gives.": "El usuario pierde el acceso que da este rol.",
   "The user name or the password is wrong.": "El nombre de usuario o la contraseña son incorrectos.",
   "The user's API tokens are revoked too.": "También se revocan los tokens de API del usuario.",
-  "The user's roles and API tokens are removed. What the user created stays.":
-    "Se eliminan los roles y los tokens de API del usuario. Lo que creó se conserva.",
   "The VM gets no more connections from this load balancer.":
     "La VM deja de recibir conexiones de este balanceador de carga.",
   "The VM has to be stopped.": "La VM debe estar detenida.",
   "The VM is no longer reachable at this address.": "La VM deja de estar accesible en esta dirección.",
   "The VM is not running": "La VM no está en ejecución",
-  "The VM is switched off, and loses its boot disk and its addresses.":
-    "La VM se apaga y pierde su disco de arranque y sus direcciones.",
   "The VM moves to another server while it runs. It pauses for a moment.":
     "La VM pasa a otro servidor sin apagarse. Se detiene un instante.",
   "The whole city": "Toda la ciudad",
@@ -701,7 +684,6 @@ export const catalog: Catalog = {
     "Esto crea una nueva base de datos con los datos de ese momento. La actual no cambia.",
   "This creates a new release.": "Esto crea una nueva versión.",
   "This page does not exist, or your roles do not allow it.": "Esta página no existe, o sus roles no la permiten.",
-  "This project has no trash: the deletion is final.": "Este proyecto no tiene papelera: la eliminación es definitiva.",
   "This server does not answer.": "Este servidor no responde.",
   "This server lacks some entries. Another server may have them.":
     "A este servidor le faltan entradas. Otro servidor puede tenerlas.",

@@ -38,9 +38,21 @@ function inLargestUnit(seconds: number, least: number): [number, "day" | "hour" 
   return size >= least * 60 ? [Math.round(seconds / 60), "minute"] : [Math.round(seconds), "second"];
 }
 
+const inUnit = (value: number, unit: string) =>
+  value.toLocaleString(locale(), { style: "unit", unit, unitDisplay: "short" });
+
+/** For a measured time, such as an age. */
+export const roughly = (seconds: number) => inUnit(...inLargestUnit(seconds, 2));
+
+/** Exact to the second, for a setting. */
 export function duration(seconds: number): string {
-  const [value, unit] = inLargestUnit(seconds, 2);
-  return value.toLocaleString(locale(), { style: "unit", unit, unitDisplay: "short" });
+  let rest = Math.round(seconds);
+  const parts = Object.entries({ day: 86_400, hour: 3600, minute: 60, second: 1 }).flatMap(([unit, length]) => {
+    const count = Math.floor(rest / length);
+    rest -= count * length;
+    return count > 0 ? inUnit(count, unit) : [];
+  });
+  return parts.join(" ") || inUnit(0, "second");
 }
 
 export function relative(time: string | number): string {

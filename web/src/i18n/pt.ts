@@ -61,8 +61,6 @@ export const catalog: Catalog = {
   Administrator: "Administrador",
   "All data on it is removed ({size}).": "Todos os seus dados são removidos ({size}).",
   "All events": "Todos os eventos",
-  "All its tables, users and backups are removed.":
-    "Todas as tabelas, utilizadores e cópias de segurança são removidos.",
   "All projects": "Todos os projetos",
   "Allocated capacity": "Capacidade atribuída",
   "Allow deletion": "Permitir a eliminação",
@@ -312,8 +310,6 @@ export const catalog: Catalog = {
     "Cada réplica e cópia de segurança, com o seu servidor e país.",
   "Every server has this console.": "Todos os servidores têm esta consola.",
   "Existing port": "Porta existente",
-  "Existing VMs keep their size.": "As VMs existentes mantêm o tamanho.",
-  "Existing VMs still accept the key.": "As VMs existentes continuam a aceitar a chave.",
   "Existing volume": "Volume existente",
   Expires: "Expira",
   "External network": "Rede externa",
@@ -377,16 +373,10 @@ export const catalog: Catalog = {
   "It is then reachable from outside the city.": "Fica então acessível de fora da cidade.",
   "It was deleted, or you have no role in its project.": "Foi eliminado, ou não tem função no respetivo projeto.",
   "It was in {network}.": "Estava em {network}.",
-  "Its address stops answering, and its releases are removed. Its databases and shares stay.":
-    "O endereço deixa de responder e as versões são removidas. As bases de dados e as partilhas mantêm-se.",
-  "Its address stops answering. The VMs stay.": "O endereço deixa de responder. As VMs mantêm-se.",
   "Its package and variables become a new release. Databases and shares keep their present contents.":
     "O seu pacote e as suas variáveis tornam-se uma nova versão. As bases de dados e as partilhas mantêm o conteúdo atual.",
   "Its replicas move to other disks, and its capacity is no longer offered.":
     "As suas réplicas passam para outros discos e a sua capacidade deixa de estar disponível.",
-  "Its roles and its trash are removed. Its workloads have to be deleted first.":
-    "As suas funções e a sua reciclagem são removidas. As cargas de trabalho têm de ser eliminadas primeiro.",
-  "Its rules are removed.": "As suas regras são removidas.",
   "Its services are unavailable until it has started again. Its disks stay.":
     "Os seus serviços ficam indisponíveis até voltar a arrancar. Os discos mantêm-se.",
   "Join token": "Token de adesão",
@@ -451,7 +441,6 @@ export const catalog: Catalog = {
   No: "Não",
   "No backup yet": "Ainda sem cópia de segurança",
   "No events yet.": "Ainda não há eventos.",
-  "No floating IP can be taken from it any more.": "Deixa de ser possível obter IPs flutuantes desta rede.",
   "No manifest (.mf) has a digest of {name}, so it is not checked.":
     "Nenhum manifesto (.mf) tem uma soma de verificação de {name}, pelo que não é verificado.",
   "No other server has these yet: {names}.": "Ainda nenhum outro servidor tem: {names}.",
@@ -459,7 +448,6 @@ export const catalog: Catalog = {
   "No spare capacity": "Sem capacidade de reserva",
   "No variables are set. Those of databases are added automatically.":
     "Não há variáveis definidas. As das bases de dados são adicionadas automaticamente.",
-  "No VM or volume can start from it any more.": "Deixa de ser possível criar VMs ou volumes a partir dela.",
   "Nobody has a role in this project yet.": "Ainda ninguém tem uma função neste projeto.",
   None: "Nenhum",
   "Not found": "Não encontrado",
@@ -628,8 +616,6 @@ export const catalog: Catalog = {
   "System disk": "Disco do sistema",
   "Take a snapshot": "Criar um instantâneo",
   "Text of the treaty": "Texto do acordo",
-  "The address is released, and another project may get it.":
-    "O endereço é libertado e pode ser atribuído a outro projeto.",
   "The advisor found nothing to change.": "A análise não encontrou nada a alterar.",
   "The advisor's findings": "Conclusões da análise",
   "An unplugged network card of the export stays unplugged, unless you choose a network for it.":
@@ -656,7 +642,6 @@ export const catalog: Catalog = {
   "The log is empty.": "O registo está vazio.",
   "The machines of the city. Each one runs workloads and answers any request.":
     "As máquinas da cidade. Cada uma executa cargas de trabalho e responde a qualquer pedido.",
-  "The network and its address ranges are removed.": "A rede e os seus intervalos de endereços são removidos.",
   "The original has {size}. An operator can add that size.":
     "O original tem {size}. Um operador pode adicionar esse tamanho.",
   "The password alone is then enough to log in.": "A palavra-passe passa a bastar para iniciar sessão.",
@@ -678,15 +663,11 @@ export const catalog: Catalog = {
   "The user loses the access that this role gives.": "O utilizador perde o acesso que esta função dá.",
   "The user name or the password is wrong.": "O nome de utilizador ou a palavra-passe estão errados.",
   "The user's API tokens are revoked too.": "Os tokens da API do utilizador também são revogados.",
-  "The user's roles and API tokens are removed. What the user created stays.":
-    "As funções e os tokens da API do utilizador são removidos. O que ele criou mantém-se.",
   "The VM gets no more connections from this load balancer.":
     "A VM deixa de receber ligações deste balanceador de carga.",
   "The VM has to be stopped.": "A VM tem de estar parada.",
   "The VM is no longer reachable at this address.": "A VM deixa de estar acessível neste endereço.",
   "The VM is not running": "A VM não está em execução",
-  "The VM is switched off, and loses its boot disk and its addresses.":
-    "A VM é desligada e perde o disco de arranque e os endereços.",
   "The VM moves to another server while it runs. It pauses for a moment.":
     "A VM passa para outro servidor sem ser desligada. Faz uma breve pausa.",
   "The whole city": "Toda a cidade",
@@ -703,7 +684,6 @@ export const catalog: Catalog = {
   "This creates a new release.": "Isto cria uma nova versão.",
   "This page does not exist, or your roles do not allow it.":
     "Esta página não existe, ou as suas funções não a permitem.",
-  "This project has no trash: the deletion is final.": "Este projeto não tem reciclagem: a eliminação é definitiva.",
   "This server does not answer.": "Este servidor não responde.",
   "This server lacks some entries. Another server may have them.":
     "Faltam entradas neste servidor. Outro servidor pode tê-las.",

@@ -80,11 +80,7 @@ export function appActions(app: App) {
     !isStopped && simple(app, t("Restart"), "restart", { restart: true }, restart),
     !isStopped &&
       simple(app, t("Stop"), "stop", { running: false }, t("Visitors get an error page until you start it again.")),
-    ...lifecycle(
-      APPS,
-      app,
-      t("Its address stops answering, and its releases are removed. Its databases and shares stay."),
-    ),
+    ...lifecycle(APPS, app),
   ];
 }
 

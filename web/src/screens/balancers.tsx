@@ -157,7 +157,7 @@ export const balancers = screenOf<Balancer>({
   create,
   actions: (it) => [
     may.change(it) && it.protocol === "tcp" && setAllowed(it),
-    may.change(it) && deletion(BALANCERS, it, t("Its address stops answering. The VMs stay.")),
+    may.change(it) && deletion(BALANCERS, it),
   ],
   columns: () => [
     [t("Address"), address],

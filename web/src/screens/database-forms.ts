@@ -259,6 +259,6 @@ export function databaseActions(database: Database) {
       command: () => on("db restart", database),
       run: () => changeDatabase(database, { restart: true }),
     })),
-    ...lifecycle(DATABASES, database, t("All its tables, users and backups are removed.")),
+    ...lifecycle(DATABASES, database),
   ];
 }

@@ -6,7 +6,7 @@ import { attainable } from "../api/live";
 import type { Api, Database } from "../api/types";
 import { commandLine, on } from "../forms/command";
 import { t } from "../i18n";
-import { dateTime, duration, mib } from "../i18n/format";
+import { dateTime, mib, roughly } from "../i18n/format";
 import { ActionButton } from "../ui/Actions";
 import { eventsTab } from "../ui/Events";
 import { Obstacle, placementTab } from "../ui/Explain";
@@ -50,7 +50,7 @@ function Members({ item }: { item: Database }) {
     const found = activity?.find((it) => it.node.id === member.node.id && !it.message);
     return found && show(found);
   };
-  const lag = (it: Api["DatabaseMember"]) => (memberPhase(it) === "following" ? duration(it.lag_s ?? 0) : undefined);
+  const lag = (it: Api["DatabaseMember"]) => (memberPhase(it) === "following" ? roughly(it.lag_s ?? 0) : undefined);
   return (
     <>
       <Section title={t("Members")}>

@@ -73,7 +73,7 @@ export const securityGroups = screenOf<Group>({
   about: "Firewall rules. Incoming traffic that no rule allows is refused.",
   owner: "project",
   create: createGroup,
-  actions: (it) => [may.change(it) && deletion(GROUPS, it, t("Its rules are removed."))],
+  actions: (it) => [may.change(it) && deletion(GROUPS, it)],
   columns: () => [
     [t("Rules"), (it) => <Codes of={[...new Set(it.rules.map((rule) => rule.allow))]} />],
     [t("Ports"), (it) => it.ports],
@@ -129,7 +129,7 @@ function floatingIpActions(ip: FloatingIp) {
         command: () => on("floating-ip detach", ip),
         run: () => change({}),
       })),
-    deletion(FLOATING, ip, t("The address is released, and another project may get it.")),
+    deletion(FLOATING, ip),
   ];
 }
 
@@ -198,10 +198,7 @@ export const externalNetworks = screenOf<Api["ExternalNetworkResource"]>({
   about: "Free addresses of the servers' network, from which floating IPs are taken.",
   owner: "city",
   create: createExternalNetwork,
-  actions: (it) => [
-    may.operate() && exclude(it),
-    may.operate() && deletion(EXTERNAL, it, t("No floating IP can be taken from it any more.")),
-  ],
+  actions: (it) => [may.operate() && exclude(it), may.operate() && deletion(EXTERNAL, it)],
   columns: () => [
     [t("Address range"), (it) => <code>{it.range}</code>],
     [t("Floating IPs"), (it) => it.given],

@@ -1,9 +1,10 @@
 // What a VM is made from: images, sizes (flavors) and SSH keys (keypairs).
 import { may, projectName, projects } from "../api/access";
-import { get, send, upload, url } from "../api/client";
+import { call, get, send, upload, url } from "../api/client";
 import type { Api } from "../api/types";
 import { gibToMib, inProject, on, option, size } from "../forms/command";
 import { deletion, type Place } from "../forms/common";
+import { editing, setting } from "../forms/edit";
 import {
   action,
   checkboxField,
@@ -14,7 +15,7 @@ import {
   sizeField,
   thenOpen,
 } from "../forms/model";
-import { editing, setting, switchField } from "../forms/settings";
+import { switchField } from "../forms/settings";
 import { t } from "../i18n";
 import { bytes, mib } from "../i18n/format";
 import { word } from "../i18n/words";
@@ -85,30 +86,29 @@ export const uploadImage = () =>
   }));
 
 const edit = (image: Api["Image"]) =>
-  action(t("Edit"), () => ({
+  editing<Api["Image"], { protected: boolean; shared: boolean }>(t("Edit"), {
     title: `${t("Edit")}: ${image.name}`,
-    ...editing<{ protected?: boolean; shared?: boolean }>(
-      on("image set", image),
-      {
-        protected: setting("--protected=%", switchField(t("Protect from deletion"), image.protected)),
-        shared:
-          may.operate() &&
-          setting(
-            "--public=%",
-            switchField(
-              t("Offer it to all projects"),
-              image.visibility === "public",
-              t("All projects can then read its data."),
-            ),
+    read: `/v1/images/${image.id}`,
+    fields: (now) => ({
+      protected: setting("--protected=%", switchField(t("Protect from deletion"), now.protected)),
+      shared:
+        may.operate() &&
+        setting(
+          "--public=%",
+          switchField(
+            t("Offer it to all projects"),
+            now.visibility === "public",
+            t("All projects can then read its data."),
           ),
-      },
-      ({ shared, ...body }) =>
-        send("PATCH", `/v1/images/${image.id}/settings`, {
-          ...body,
-          visibility: shared === undefined ? undefined : shared ? "public" : "private",
-        } satisfies Api["ImageChange"]),
-    ),
-  }));
+        ),
+    }),
+    command: on("image set", image),
+    requests: ({ shared, ...body }) =>
+      call("PATCH", `/v1/images/${image.id}/settings`, {
+        ...body,
+        visibility: shared === undefined ? undefined : shared ? "public" : "private",
+      } satisfies Api["ImageChange"]),
+  });
 
 const storedSize = (it: Api["Image"]) => (it.in_replicas ? (it.snapshot_mib ?? 0) * 2 ** 20 : it.size_bytes);
 
@@ -122,7 +122,7 @@ export const images = screenOf<Api["Image"]>({
   create: uploadImage,
   actions: (it) =>
     (it.visibility === "public" ? may.operate() : may.change(it))
-      ? [edit(it), !it.protected && deletion(IMAGES, it, t("No VM or volume can start from it any more."))]
+      ? [edit(it), !it.protected && deletion(IMAGES, it)]
       : [],
   columns: () => [
     [t("Size"), (it) => bytes(storedSize(it)), storedSize],
@@ -199,7 +199,7 @@ export const flavors = screenOf<Api["Flavor"]>({
   about: "The sizes that a VM can have. scpctl calls them flavors.",
   owner: "city",
   create: createFlavor,
-  actions: (it) => [may.operate() && deletion(FLAVORS, it, t("Existing VMs keep their size."))],
+  actions: (it) => [may.operate() && deletion(FLAVORS, it)],
   columns: () => [
     [t("vCPUs"), (it) => it.resources.vcpus],
     [t("Memory"), (it) => mib(it.resources.memory_mib), (it) => it.resources.memory_mib],
@@ -232,7 +232,7 @@ export const keypairs = screenOf<Api["Keypair"]>({
   about: "Public keys with which you log in to new VMs.",
   owner: "project",
   create: createKeypair,
-  actions: (it) => [may.change(it) && deletion(KEYPAIRS, it, t("Existing VMs still accept the key."))],
+  actions: (it) => [may.change(it) && deletion(KEYPAIRS, it)],
   columns: () => [[t("Fingerprint"), (it) => <Codes of={[it.fingerprint]} />]],
   facts: (it) => [
     [t("Fingerprint"), <Codes of={[it.fingerprint]} />],

@@ -314,7 +314,7 @@ export const networks = screenOf<Network>({
   actions: (it) => [
     may.change(it) && it.ports > 0 && addressPairs(it),
     may.change(it) && !it.external_network && routing(it),
-    may.change(it) && deletion(NETWORKS, it, t("The network and its address ranges are removed.")),
+    may.change(it) && deletion(NETWORKS, it),
   ],
   columns: () => [
     [t("Address range"), (it) => <Codes of={it.ranges} />],

@@ -1,10 +1,11 @@
 // Projects, with their quotas and their people.
 import { may, projectName } from "../api/access";
-import { send } from "../api/client";
+import { call } from "../api/client";
 import { useAll, useItems } from "../api/hooks";
 import type { Api } from "../api/types";
-import { gibToMib, option, size } from "../forms/command";
+import { option } from "../forms/command";
 import { deletion, type Place } from "../forms/common";
+import { editing, setting } from "../forms/edit";
 import {
   action,
   destructive,
@@ -36,49 +37,27 @@ const create = () =>
     title: t("Create a project"),
     fields: { name: nameField(), department: objectField(t("Department"), "/v1/departments") },
     command: (it) => ["project", "create", it.name, option("--department", it.department)],
-    run: async ({ name, department }) =>
-      thenOpen(
-        "projects",
-        (await send<Project>("POST", "/v1/projects", { name, department } satisfies Api["ProjectCreate"])).id,
-      ),
+    requests: ({ name, department }) =>
+      call("POST", "/v1/projects", { name, department } satisfies Api["ProjectCreate"]),
+    done: (made: Project) => thenOpen("projects", made.id),
   }));
 
-const setQuota = ({ id, name, quota }: Project) =>
-  action(t("Change the quota"), () => ({
+const setQuota = ({ id, name }: Project) =>
+  editing<Project, Api["QuotaSet"]>(t("Change the quota"), {
     title: `${t("Change the quota")}: ${name}`,
     intro: t("A lower quota stops nothing that exists already."),
-    fields: {
-      vms: numberField(t("VMs"), quota.vms, 0),
-      vcpus: numberField(t("vCPUs"), quota.vcpus, 0),
-      memory: sizeField(t("Memory"), quota.memory_mib, "memory_mib"),
-      disk: sizeField(t("Disk"), quota.disk_mib, "disk_mib"),
-      images: numberField(t("Images"), quota.images, 0),
-      keypairs: numberField(t("SSH keys"), quota.keypairs, 0),
-    },
-    command: (it) => [
-      [
-        "project",
-        "quota",
-        projectName(id),
-        "--vms",
-        it.vms,
-        "--vcpus",
-        it.vcpus,
-        "--memory",
-        size(gibToMib(it.memory)),
-      ],
-      ["--disk", size(gibToMib(it.disk)), "--images", it.images, "--keypairs", it.keypairs],
-    ],
-    run: (it) =>
-      send("PUT", `/v1/projects/${id}/quota`, {
-        vms: Number(it.vms),
-        vcpus: Number(it.vcpus),
-        memory_mib: gibToMib(it.memory),
-        disk_mib: gibToMib(it.disk),
-        images: Number(it.images),
-        keypairs: Number(it.keypairs),
-      } satisfies Api["QuotaSet"]),
-  }));
+    read: `/v1/projects/${id}`,
+    fields: ({ quota }) => ({
+      vms: setting("--vms=%", numberField(t("VMs"), quota.vms, 0)),
+      vcpus: setting("--vcpus=%", numberField(t("vCPUs"), quota.vcpus, 0)),
+      memory_mib: setting("--memory=%MiB", sizeField(t("Memory"), quota.memory_mib)),
+      disk_mib: setting("--disk=%MiB", sizeField(t("Disk"), quota.disk_mib)),
+      images: setting("--images=%", numberField(t("Images"), quota.images, 0)),
+      keypairs: setting("--keypairs=%", numberField(t("SSH keys"), quota.keypairs, 0)),
+    }),
+    command: ["project", "quota", projectName(id)],
+    requests: (changed) => call("PUT", `/v1/projects/${id}/quota`, changed),
+  });
 
 const setLimit = ({ id, name, resources = [] }: Project) =>
   action(t("Change another limit"), () => ({
@@ -94,8 +73,8 @@ const setLimit = ({ id, name, resources = [] }: Project) =>
       limit: { ...numberField(t("Quota"), 0, 0), initial: "" },
     },
     command: (it) => ["project", "quota", projectName(id), "--limit", `${it.kind.replaceAll("_", "-")}=${it.limit}`],
-    run: (it) =>
-      send("PUT", `/v1/projects/${id}/quota/${it.kind}`, { limit: Number(it.limit) } satisfies Api["ResourceQuotaSet"]),
+    requests: (it) =>
+      call("PUT", `/v1/projects/${id}/quota/${it.kind}`, { limit: Number(it.limit) } satisfies Api["ResourceQuotaSet"]),
   }));
 
 /** A manager may not list users, and types the name. */
@@ -106,15 +85,14 @@ function roleActions({ id, name }: Project) {
       title: `${t("Grant a role")}: ${name}`,
       fields: { user: user(), role: roleField() },
       command: (it) => ["user", "grant", it.user, "--role", it.role, "--in", projectName(id)],
-      run: (it) => send("PUT", grantPath(it.user, id), { role: it.role }),
+      requests: (it) => call("PUT", grantPath(it.user, id), { role: it.role }),
     })),
     !may.audit() &&
       destructive(t("Remove a role"), () => ({
         title: `${t("Remove a role")}: ${name}`,
-        loses: () => t("The user loses the access that this role gives."),
         fields: { user: user() },
         command: (it) => ["user", "revoke", it.user, "--in", projectName(id)],
-        run: (it) => send("DELETE", grantPath(it.user, id)),
+        requests: (it) => call("DELETE", grantPath(it.user, id)),
       })),
   ];
 }
@@ -158,9 +136,8 @@ function deleteFile(project: string, { id, kind, name }: StoredFile) {
   const isImage = kind === "image" || kind === "snapshot";
   return destructive(t("Delete"), () => ({
     title: t("Delete {name}", { name }),
-    loses: () => `${t("The file is deleted, with the former releases that use it.")} ${t("This cannot be undone.")}`,
     command: () => ["project", "files", projectName(project), "--delete", id],
-    run: () => (isImage ? send("DELETE", `/v1/images/${id}`) : send("DELETE", `/v1/projects/${project}/files/${id}`)),
+    requests: () => call("DELETE", isImage ? `/v1/images/${id}` : `/v1/projects/${project}/files/${id}`),
   }));
 }
 
@@ -220,11 +197,10 @@ const erase = ({ id, name }: Project) =>
   destructive(t("Erase with all data"), () => ({
     title: `${t("Erase with all data")}: ${name}`,
     manual: "operating/erasure",
-    loses: () =>
-      `${t("All its workloads, data and backups, its trash and its key are destroyed.")} ${t("This cannot be undone.")}`,
     confirm: () => projectName(id),
     command: () => ["project", "erase", projectName(id)],
-    run: () => send("POST", `/v1/projects/${id}/erase`).then(() => thenOpen("privacy", id)),
+    requests: () => call("POST", `/v1/projects/${id}/erase`),
+    done: () => thenOpen("privacy", id),
   }));
 
 export const projectList = screenOf<Project>({
@@ -237,13 +213,7 @@ export const projectList = screenOf<Project>({
     ...(may.manage(it.id) ? roleActions(it) : []),
     may.administer() && setQuota(it),
     may.administer() && setLimit(it),
-    may.administer() &&
-      deletion(
-        PROJECTS,
-        { ...it, name: projectName(it.id) },
-        t("Its roles and its trash are removed. Its workloads have to be deleted first."),
-        "?purge=true",
-      ),
+    may.administer() && deletion(PROJECTS, { ...it, name: projectName(it.id) }, "?purge=true"),
     may.administer() && erase(it),
   ],
   columns: () => [

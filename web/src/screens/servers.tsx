@@ -4,7 +4,7 @@ import { useAll, useItems } from "../api/hooks";
 import { city } from "../api/live";
 import type { Api } from "../api/types";
 import { t } from "../i18n";
-import { country, dateTime, duration, mib } from "../i18n/format";
+import { country, dateTime, mib, roughly } from "../i18n/format";
 import { word } from "../i18n/words";
 import { ActionButton } from "../ui/Actions";
 import { eventsTab } from "../ui/Events";
@@ -206,7 +206,7 @@ const Pages = screenOf<Node>({
     [t("Network driver"), <NetworkDriver node={it.id} />],
     [t("Release"), it.software],
     [t("Databases"), <Codes of={it.engines} />],
-    [t("Uptime"), typeof it.live?.uptime_s === "number" && !it.down ? duration(it.live.uptime_s) : undefined],
+    [t("Uptime"), typeof it.live?.uptime_s === "number" && !it.down ? roughly(it.live.uptime_s) : undefined],
   ],
   Summary,
   tabs: () => [load(), { route: "disks", title: t("Disks"), View: Disks }, may.audit() && eventsTab()],

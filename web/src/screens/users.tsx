@@ -1,11 +1,12 @@
 // Users and their roles.
 import { may, projectName, projects } from "../api/access";
-import { send } from "../api/client";
+import { call, send } from "../api/client";
 import type { Api } from "../api/types";
 import { on, option } from "../forms/command";
 import { deletion, type Place, pathOf } from "../forms/common";
+import { editing, setting } from "../forms/edit";
 import { action, destructive, type Field, nameField, orNone, selectField, thenOpen } from "../forms/model";
-import { editing, setting, textField, wordChoices } from "../forms/settings";
+import { textField, wordChoices } from "../forms/settings";
 import { t } from "../i18n";
 import { word } from "../i18n/words";
 import { ActionButton, Actions } from "../ui/Actions";
@@ -105,17 +106,16 @@ function actions(user: User) {
   const label = user.enabled ? t("Disable") : t("Enable");
   return [
     !user.directory &&
-      action(t("Edit"), () => ({
+      editing<User, Api["UserUpdate"]>(t("Edit"), {
         title: `${t("Edit")}: ${user.name}`,
-        ...editing<Api["UserUpdate"]>(
-          on("user set", user),
-          {
-            full_name: setting("--full-name=%", textField(t("Full name"), user.full_name)),
-            email: setting("--email=%", textField(t("Mail address"), user.email)),
-          },
-          (body) => update(user, body),
-        ),
-      })),
+        read: pathOf(USERS, user),
+        fields: (now) => ({
+          full_name: setting("--full-name=%", textField(t("Full name"), now.full_name)),
+          email: setting("--email=%", textField(t("Mail address"), now.email)),
+        }),
+        command: on("user set", user),
+        requests: (changed) => call("PATCH", pathOf(USERS, user), changed),
+      }),
     !user.directory &&
       action(t("Set the password"), () => ({
         title: `${t("Set the password")}: ${user.name}`,
@@ -133,7 +133,7 @@ function actions(user: User) {
     })),
     endSessions(user),
     !!user.has_totp && disableTotp(user),
-    deletion(USERS, user, t("The user's roles and API tokens are removed. What the user created stays.")),
+    deletion(USERS, user),
   ];
 }
 

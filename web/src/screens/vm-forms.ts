@@ -286,16 +286,7 @@ export function vmActions(vm: Vm) {
       command: ({ name }) => on("vm rename", vm, name),
       run: ({ name }) => change(vm, { name }),
     })),
-    ...lifecycle(
-      VMS,
-      vm,
-      vm.deleted_with_it?.length
-        ? t("The VM is switched off, and loses its boot disk, its addresses and these disks: {names}.", {
-            names: vm.deleted_with_it.map((disk) => disk.name).join(", "),
-          })
-        : t("The VM is switched off, and loses its boot disk and its addresses."),
-      vm.volumes?.length ? "trash" : "final",
-    ),
+    ...lifecycle(VMS, vm, vm.volumes?.length ? "trash" : "final"),
   ];
 }
 

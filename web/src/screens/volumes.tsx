@@ -197,7 +197,7 @@ function actions(volume: Volume) {
     })),
     check(volume),
     ...(may.administer() ? salvage(volume) : []),
-    ...lifecycle(place, volume, t("All data on it is removed ({size}).", { size: mib(volume.size_mib) })),
+    ...lifecycle(place, volume),
   ];
 }
 

@@ -2,9 +2,10 @@
 import { useState } from "preact/hooks";
 import { ApiError } from "../api/client";
 import { commandLine } from "../forms/command";
-import { Fields, Refusal } from "../forms/Dialog";
+import { Fields } from "../forms/Dialog";
 import { Input } from "../forms/Input";
 import { effectiveValues, type Field, initialValues, type Values, visibleFields } from "../forms/model";
+import { Refusal } from "../forms/remarks";
 import { t } from "../i18n";
 import { dateTime } from "../i18n/format";
 import { href, route } from "../route";

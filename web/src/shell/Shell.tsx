@@ -2,15 +2,15 @@
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { loadViewer, logOut, projectName, projects, scope, viewer } from "../api/access";
 import { asApiError } from "../api/client";
-import { type CityState, city, follow, loadStatus, onEveryChange, pulse } from "../api/live";
+import { type CityState, city, failedLoads, follow, loadStatus, onEveryChange, pulse } from "../api/live";
 import { FormDialog, FormPage } from "../forms/Dialog";
 import { isPage, openForm } from "../forms/model";
 import { t } from "../i18n";
-import { clock, duration } from "../i18n/format";
+import { clock, roughly } from "../i18n/format";
 import { HEALTH } from "../i18n/health";
 import { href, route } from "../route";
 import { useStore } from "../store";
-import { announce, Empty, Toast } from "../ui/notices";
+import { announce, Empty, Said, Toast } from "../ui/notices";
 import { PageHeader, Tabs } from "../ui/parts";
 import { Operations } from "./Operations";
 import { Brand } from "./Preferences";
@@ -89,7 +89,9 @@ function Content({ entry, first, rest }: { entry?: Entry; first: string; rest: s
 
 function TopBar({ isMenuOpen, onMenu }: { isMenuOpen: boolean; onMenu(): void }) {
   const state = useStore(city);
-  const health = state?.answers ? HEALTH[state.status.health] : ({ label: "Unreachable", tone: "bad" } as const);
+  const unknown = { label: state?.answers ? "Not current" : "Unreachable", tone: "bad" } as const;
+  const isKnown = state && !state.error && (!state.isOld || state.status.health === "unavailable");
+  const health = isKnown ? HEALTH[state.status.health] : unknown;
   return (
     <header class="top">
       <button type="button" class="menu-button" aria-expanded={isMenuOpen} aria-controls="sidebar" onClick={onMenu}>
@@ -183,17 +185,29 @@ const ELECTION_MS = 5000;
 function Outdated() {
   useStore(pulse);
   const state = useStore(city);
-  if (!state || (state.answers && state.status.health !== "unavailable")) return null;
-  if (state.answers && Date.now() - state.currentAt < ELECTION_MS) return null;
-  const age = { time: clock(state.currentAt), age: duration((Date.now() - state.currentAt) / 1000) };
+  const [failed] = useStore(failedLoads);
+  if (!state) return null;
+  const lacksQuorum = state.status.health === "unavailable" && Date.now() - state.currentAt >= ELECTION_MS;
+  const isCityOld = lacksQuorum || state.isOld || !!state.error;
+  if (!isCityOld && !failed) return null;
+  const since = isCityOld ? state.currentAt : failed?.loadedAt;
+  const error = state.error ?? failed?.error;
+  const cause = state.answers
+    ? lacksQuorum && t("The city has no quorum, so nothing can be changed.")
+    : t("This server does not answer.");
   return (
     <div class="notice bad outdated">
       <p role="alert">
-        <strong>
-          {state.answers ? t("The city has no quorum, so nothing can be changed.") : t("This server does not answer.")}
-        </strong>
+        <strong>{cause || t("This page could not be refreshed.")}</strong> {!cause && <Said text={error?.message} />}
       </p>
-      <p>{t("You see the last known state, from {time} ({age} old).", age)}</p>
+      {since !== undefined && (
+        <p>
+          {t("You see the last known state, from {time} ({age} old).", {
+            time: clock(since),
+            age: roughly((Date.now() - since) / 1000),
+          })}
+        </p>
+      )}
       {!state.answers && <OtherServers status={state.status} />}
     </div>
   );

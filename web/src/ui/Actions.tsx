@@ -23,7 +23,13 @@ export function ActionButton({ action, look }: { action: Offered; look?: "primar
     );
   const classes = [look, action.destructive && "destructive"].filter(Boolean).join(" ");
   return (
-    <button type="button" class={classes} aria-haspopup="dialog" onClick={() => openForm.set(action.form())}>
+    <button
+      type="button"
+      class={classes}
+      aria-haspopup="dialog"
+      data-edits={action.edits}
+      onClick={() => openForm.set(action.form())}
+    >
       {action.label}
     </button>
   );

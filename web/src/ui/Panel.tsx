@@ -2,7 +2,7 @@
 import type { ComponentChildren } from "preact";
 import { type Loading, scan, useLoad } from "../api/hooks";
 import type { Words } from "../forms/command";
-import { destructive } from "../forms/model";
+import { type Calls, destructive } from "../forms/model";
 import { t } from "../i18n";
 import { Actions, type Offered } from "./Actions";
 import { Loaded, Said } from "./notices";
@@ -44,6 +44,10 @@ export const useMatching = <T,>(path: string, matches: (item: T) => boolean) =>
   useLoad(path, () => scan<T>(path, Number.POSITIVE_INFINITY, matches));
 
 /** A row's button, after which the page stays. */
+export const removing = (name: string, command: Words | false, calls: Calls) =>
+  destructive(t("Remove"), () => ({ title: `${t("Remove")}: ${name}`, command: () => command, requests: () => calls }));
+
+/** @deprecated Use `removing`. */
 export const removal = (name: string, loses: string, command: Words | false, run: () => Promise<unknown>) =>
   destructive(t("Remove"), () => ({
     title: `${t("Remove")}: ${name}`,

@@ -59,10 +59,10 @@ export const FieldFault = ({ why, remedy }: Api["InvalidField"]) => (
   </>
 );
 
-export function Problem({ error }: { error: ApiError }) {
+export function Problem({ error, role = "alert" }: { error: ApiError; role?: "alert" | "status" }) {
   const { title, detail, reason, remedy, invalid, status } = error.problem;
   return (
-    <div class="notice bad" role="alert">
+    <div class="notice bad" role={role}>
       {title && needsSummary(detail) && (
         <p>
           <strong>

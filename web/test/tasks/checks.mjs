@@ -1,4 +1,5 @@
 // The remaining forms, other roles, every screen, and the figures for size and speed.
+import { checkEditForms } from "../edits.mjs";
 import { addAndRemoveDisk, everyday, longerPlots, repeatAfterLostAnswer, secondFactor } from "../everyday.mjs";
 import { logIn } from "../journey.mjs";
 import { importVm } from "../ova.mjs";
@@ -31,6 +32,7 @@ export const tasks = [
   { name: "import-ova", run: importVm },
   { name: "furnish", needs: ["create-vm"], run: sweep.furnish },
   { name: "other-forms", needs: [...OBJECTS, "furnish"], run: everyday },
+  { name: "edit-forms", stage: "sweep", needs: [...OBJECTS, "furnish"], run: checkEditForms },
   { name: "server-disk", run: addAndRemoveDisk },
   { name: "longer-plots", run: longerPlots },
   { name: "lost-answer", run: repeatAfterLostAnswer },

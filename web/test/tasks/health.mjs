@@ -33,7 +33,7 @@ async function replaceRecoveryCode(admin) {
   await admin.dialog.getByText("add a target in an empty location").waitFor();
   const code = await admin.dialog.locator(".intro code").textContent();
   await admin.dialog.getByLabel(FIELD).fill(code);
-  await admin.dialog.locator("[type=submit]").click();
+  await admin.confirm();
   await admin.dialog.getByText("The new code applies").waitFor();
   await admin.dialog.getByRole("button", { name: "Close" }).click();
   await step(admin, "Recovery code", "Done");

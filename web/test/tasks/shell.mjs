@@ -55,7 +55,7 @@ async function importAndReload(admin, sql) {
   await admin.press("Import a dump");
   await admin.fill({ "Database dump": file("slow.sql", sql) });
   const started = admin.page.waitForResponse((it) => it.url().endsWith("/v1/operations") && it.status() === 202);
-  await Promise.all([started, admin.dialog.locator("[type=submit]").click()]);
+  await Promise.all([started, admin.confirm()]);
   await admin.page.reload();
 }
 
@@ -93,7 +93,7 @@ async function cancelUpload(admin) {
   await devtools.send("Network.emulateNetworkConditions", slow);
   await admin.press("Upload an image");
   await admin.fill({ File: file("mistake.raw", Buffer.alloc(2 << 20, 1)) });
-  await admin.dialog.locator("[type=submit]").click();
+  await admin.confirm();
   await closeResult(admin);
   await admin.page.locator(".operations > summary .badge.busy").click();
   await admin.inspect("operations-upload");

@@ -88,7 +88,7 @@ async function clone(admin) {
   await open(admin, "Summary");
   await admin.press("Clone");
   const started = admin.page.waitForResponse((it) => it.url().endsWith("/v1/vm-imports"));
-  await admin.dialog.locator("[type=submit]").click();
+  await admin.confirm();
   assert.equal((await started).status(), 202);
   // The operation outlives the page that has started it.
   await admin.page.reload();

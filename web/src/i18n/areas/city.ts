@@ -13,16 +13,6 @@ export const texts = {
       "Uno tras otro, los servidores traspasan sus servicios, instalan las actualizaciones y se reinician si es necesario. Los servicios que no pueden moverse se interrumpen.",
       "Κάθε διακομιστής με τη σειρά μεταφέρει τις υπηρεσίες του, εγκαθιστά τις ενημερώσεις και επανεκκινεί αν χρειάζεται. Οι υπηρεσίες που δεν μπορούν να μετακινηθούν διακόπτονται.",
     ],
-  "You can restore it from the trash for {time}.": [
-    "Pode restaurar a partir da reciclagem durante {time}.",
-    "Puede restaurarlo desde la papelera durante {time}.",
-    "Μπορείτε να το επαναφέρετε από τον κάδο για {time}.",
-  ],
-  "The VM is switched off, and loses its boot disk, its addresses and these disks: {names}.": [
-    "A VM é desligada e perde o disco de arranque, os endereços e estes discos: {names}.",
-    "La VM se apaga y pierde su disco de arranque, sus direcciones y estos discos: {names}.",
-    "Η VM σβήνει και χάνει τον δίσκο εκκίνησης, τις διευθύνσεις της και αυτούς τους δίσκους: {names}.",
-  ],
   "A running VM gets its new processors and memory at its next start. If the size has a larger disk, the disk grows immediately, and can never shrink again.":
     [
       "Uma VM em execução recebe os novos processadores e a nova memória no próximo arranque. Se o tamanho tiver um disco maior, o disco cresce de imediato e nunca mais pode diminuir.",
@@ -519,11 +509,6 @@ export const texts = {
   "Create a department": ["Criar um departamento", "Crear un departamento", "Δημιουργία τμήματος"],
   Departments: ["Departamentos", "Departamentos", "Τμήματα"],
   "Erase with all data": ["Apagar com todos os dados", "Borrar con todos los datos", "Διαγραφή με όλα τα δεδομένα"],
-  "All its workloads, data and backups, its trash and its key are destroyed.": [
-    "Todos os seus serviços, dados e cópias de segurança, a reciclagem e a chave são destruídos.",
-    "Se destruyen todos sus servicios, datos y copias de seguridad, su papelera y su clave.",
-    "Καταστρέφονται όλες οι υπηρεσίες, τα δεδομένα, τα αντίγραφα ασφαλείας, ο κάδος και το κλειδί του.",
-  ],
   "Data policy": ["Política de dados", "Política de datos", "Πολιτική δεδομένων"],
   Routing: ["Encaminhamento", "Enrutamiento", "Δρομολόγηση"],
   "Name the controller": ["Indicar o responsável", "Indicar el responsable", "Ορισμός υπευθύνου επεξεργασίας"],
@@ -651,11 +636,6 @@ export const texts = {
     "Este projeto não guarda ficheiros.",
     "Este proyecto no guarda archivos.",
     "Αυτό το έργο δεν αποθηκεύει αρχεία.",
-  ],
-  "The file is deleted, with the former releases that use it.": [
-    "O ficheiro é eliminado, com as versões anteriores que o usam.",
-    "El archivo se elimina, con las versiones anteriores que lo usan.",
-    "Το αρχείο διαγράφεται, μαζί με τις παλαιότερες εκδόσεις που το χρησιμοποιούν.",
   ],
   "Snapshot of a disk": ["Instantâneo de um disco", "Instantánea de un disco", "Στιγμιότυπο δίσκου"],
   "Deleted image": ["Imagem eliminada", "Imagen eliminada", "Διαγραμμένη εικόνα"],

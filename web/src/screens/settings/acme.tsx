@@ -2,12 +2,13 @@
 import { projectName } from "../../api/access";
 import type { Api } from "../../api/types";
 import { option } from "../../forms/command";
+import { editing, setting } from "../../forms/edit";
 import { action, advanced, projectField, textFileField } from "../../forms/model";
-import { authorityField, editing, secretField, setting, textField } from "../../forms/settings";
+import { authorityField, secretField, textField } from "../../forms/settings";
 import { t } from "../../i18n";
 import { ListPanel, Panel, removal } from "../../ui/Panel";
 import { Facts } from "../../ui/parts";
-import { APP_SETTINGS, type SettingsProps, saveSettings } from "./shared";
+import { APP_SETTINGS, type SettingsProps, saveSettings, settingsCall } from "./shared";
 
 function fields({ now }: SettingsProps) {
   const [account, dns] = [
@@ -38,16 +39,17 @@ function fields({ now }: SettingsProps) {
   };
 }
 
-const setUp = ({ now }: SettingsProps) =>
-  action(t("Set up ACME"), () => ({
+const setUp = () =>
+  editing<Api["AppSettings"], Api["AppSettingsChange"]>(t("Set up ACME"), {
     title: t("Set up ACME"),
     manual: "operating/app-settings/acme",
     intro: t("By saving, you accept the CA's terms of service."),
+    read: "/v1/app-settings",
+    fields: (now) => fields({ now }),
+    command: APP_SETTINGS,
     // A new key or CA needs the identifier again.
-    ...editing<Api["AppSettingsChange"]>(APP_SETTINGS, fields({ now }), (body) =>
-      saveSettings({ acme_eab_id: now.acme_eab_id, ...body }),
-    ),
-  }));
+    requests: (changed, now) => settingsCall({ acme_eab_id: now.acme_eab_id, ...changed }),
+  });
 
 const assign = () =>
   action(t("Assign a name"), () => ({
@@ -68,7 +70,7 @@ export function AcmeSettings({ now }: SettingsProps) {
       <Panel
         title="ACME"
         about={t("With ACME, the city orders and renews certificates automatically.")}
-        actions={[setUp({ now }), !!now.acme_directory && remove]}
+        actions={[setUp(), !!now.acme_directory && remove]}
       >
         <Facts
           of={[

@@ -1,35 +1,37 @@
 // The applications' domain, and where the router listens.
+
+import type { Api } from "../../api/types";
 import { splitList } from "../../forms/command";
+import { editing, setting } from "../../forms/edit";
 import { action, advanced, numberField } from "../../forms/model";
-import { editing, setting, textField } from "../../forms/settings";
+import { textField } from "../../forms/settings";
 import { t } from "../../i18n";
 import { ListPanel, Panel } from "../../ui/Panel";
 import { Facts } from "../../ui/parts";
-import { APP_SETTINGS, type SettingsProps, saveSettings } from "./shared";
+import { APP_SETTINGS, type SettingsProps, saveSettings, settingsCall } from "./shared";
 
-const setDomain = ({ now }: SettingsProps) =>
-  action(t("Set the domain"), () => ({
+const setDomain = () =>
+  editing<Api["AppSettings"], Api["AppSettingsChange"]>(t("Set the domain"), {
     title: t("Set the domain"),
     manual: "operating/app-settings/domain-and-dns",
     intro: t("A new domain changes the address of every application, and needs a new wildcard certificate."),
-    ...editing(
-      APP_SETTINGS,
-      {
-        domain: setting("--domain=%", { label: t("Domain"), initial: now.domain, placeholder: "apps.town.example" }),
-        address: setting(
-          "--address=%",
-          textField(
-            t("Floating IP"),
-            now.address,
-            t("An address of an external network, or auto. Empty: the servers' own addresses."),
-          ),
+    read: "/v1/app-settings",
+    fields: (now) => ({
+      domain: setting("--domain=%", { label: t("Domain"), initial: now.domain, placeholder: "apps.town.example" }),
+      address: setting(
+        "--address=%",
+        textField(
+          t("Floating IP"),
+          now.address,
+          t("An address of an external network, or auto. Empty: the servers' own addresses."),
         ),
-        http_port: setting("--http-port=%", advanced(numberField(`${t("Port")} (HTTP)`, now.http_port, 1, 65_535))),
-        https_port: setting("--https-port=%", advanced(numberField(`${t("Port")} (HTTPS)`, now.https_port, 1, 65_535))),
-      },
-      saveSettings,
-    ),
-  }));
+      ),
+      http_port: setting("--http-port=%", advanced(numberField(`${t("Port")} (HTTP)`, now.http_port, 1, 65_535))),
+      https_port: setting("--https-port=%", advanced(numberField(`${t("Port")} (HTTPS)`, now.https_port, 1, 65_535))),
+    }),
+    command: APP_SETTINGS,
+    requests: settingsCall,
+  });
 
 const setProxies = ({ now }: SettingsProps) =>
   action(t("Set the reverse proxies"), () => ({
@@ -49,7 +51,7 @@ const setProxies = ({ now }: SettingsProps) =>
 
 export const DomainSettings = ({ now }: SettingsProps) => (
   <>
-    <Panel title={t("Domain")} actions={[setDomain({ now }), setProxies({ now })]}>
+    <Panel title={t("Domain")} actions={[setDomain(), setProxies({ now })]}>
       <Facts
         of={[
           [t("Domain"), <code>{now.domain}</code>],

@@ -1,11 +1,12 @@
 // Failover, updates, logins, overcommitment, and the maintenance and shutdown of the whole city.
 import { may } from "../../api/access";
-import { send } from "../../api/client";
+import { call, send } from "../../api/client";
 import { useGet } from "../../api/hooks";
 import { city } from "../../api/live";
 import type { Api } from "../../api/types";
-import { action, destructive, numberField, thenShow } from "../../forms/model";
-import { editing, setting, switchField, textField, yesOrNo } from "../../forms/settings";
+import { editing, setting } from "../../forms/edit";
+import { action, destructive, fromUnit, HOURS, numberField, thenShow } from "../../forms/model";
+import { switchField, textField, yesOrNo } from "../../forms/settings";
 import { confirmCode, createCode } from "../../health/recovery-forms";
 import { t } from "../../i18n";
 import { duration, mib } from "../../i18n/format";
@@ -14,62 +15,61 @@ import { Panel, TestResult } from "../../ui/Panel";
 import { Facts, Phase, Time } from "../../ui/parts";
 
 type Now = Api["CitySettings"];
-const save = (body: Api["SettingsChange"]) => send("PATCH", "/v1/settings", body);
+const save = (body: Api["SettingsChange"]) => call("PATCH", "/v1/settings", body);
 const seconds = (label: string, initial: number) => numberField(`${label} (s)`, initial, 0);
 
-const change = (now: Now) =>
-  action(t("Change the settings"), () => ({
+const change = () =>
+  editing<Now, Api["SettingsChange"]>(t("Change the settings"), {
     title: t("Change the settings"),
-    ...editing(
-      ["settings", "set"],
-      {
-        evacuation_delay_s: setting(
-          "--evacuation-delay=%s",
-          seconds(t("Restart a failed server's VMs after"), now.evacuation_delay_s),
-        ),
-        rebuild_delay_s: setting(
-          "--rebuild-delay=%s",
-          seconds(t("Rebuild a failed server's replicas after"), now.rebuild_delay_s),
-        ),
-        shutdown_timeout_s: setting(
-          "--shutdown-timeout=%s",
-          seconds(t("Time for a VM to shut down"), now.shutdown_timeout_s),
-        ),
-        background_mib_s: setting(
-          "--background-rate=%",
-          numberField(`${t("Background work")} (MiB/s)`, now.background_mib_s, 1),
-        ),
-        update_hour: setting(
-          "--update-hour=%",
-          numberField(t("Hour of security updates (UTC)"), now.update_hour ?? 0, 0, 23),
-        ),
-        update_window_h: setting(
-          "--update-window=%",
-          numberField(t("Update window (hours)"), now.update_window_h ?? 0, 0, 24),
-        ),
-        time_zone: setting("--time-zone=%", textField(t("Time zone"), now.time_zone)),
-        locale: setting("--locale=%", textField(t("Language"), now.locale)),
-        requires_second_factor:
-          may.administer() &&
-          setting("--require-second-factor=%", switchField(t("Require two-factor login"), now.requires_second_factor)),
-      },
-      save,
-    ),
-  }));
+    read: "/v1/settings",
+    fields: (now) => ({
+      evacuation_delay_s: setting(
+        "--evacuation-delay=%s",
+        seconds(t("Restart a failed server's VMs after"), now.evacuation_delay_s),
+      ),
+      rebuild_delay_s: setting(
+        "--rebuild-delay=%s",
+        seconds(t("Rebuild a failed server's replicas after"), now.rebuild_delay_s),
+      ),
+      shutdown_timeout_s: setting(
+        "--shutdown-timeout=%s",
+        seconds(t("Time for a VM to shut down"), now.shutdown_timeout_s),
+      ),
+      background_mib_s: setting(
+        "--background-rate=%",
+        numberField(`${t("Background work")} (MiB/s)`, now.background_mib_s, 1),
+      ),
+      update_hour: setting(
+        "--update-hour=%",
+        numberField(t("Hour of security updates (UTC)"), now.update_hour ?? 0, 0, 23),
+      ),
+      update_window_h: setting(
+        "--update-window=%",
+        numberField(t("Update window (hours)"), now.update_window_h ?? 0, 0, 24),
+      ),
+      time_zone: setting("--time-zone=%", textField(t("Time zone"), now.time_zone)),
+      locale: setting("--locale=%", textField(t("Language"), now.locale)),
+      requires_second_factor:
+        may.administer() &&
+        setting("--require-second-factor=%", switchField(t("Require two-factor login"), now.requires_second_factor)),
+    }),
+    command: ["settings", "set"],
+    requests: save,
+  });
 
 const maintenance = (now: Now) =>
   now.maintenance_until
     ? action(t("End the city's maintenance"), () => ({
         title: t("End the city's maintenance"),
         command: () => ["maintenance", "end"],
-        run: () => save({ maintenance_s: 0 }),
+        requests: () => save({ maintenance_s: 0 }),
       }))
     : action(t("Start the city's maintenance"), () => ({
         title: t("Start the city's maintenance"),
         intro: t("Meanwhile the VMs and replicas of a server that is off are not moved elsewhere."),
-        fields: { hours: numberField(t("Hours"), 1, 1, 72) },
+        fields: { hours: { ...numberField(t("Hours"), 1, 1, 72), unit: HOURS, apiName: "maintenance_s" } },
         command: (it) => ["maintenance", "start", "--for", `${it.hours}h`],
-        run: (it) => save({ maintenance_s: Number(it.hours) * 3600 }),
+        requests: (it) => save({ maintenance_s: fromUnit(HOURS, it.hours) }),
       }));
 
 const shutDown = () =>
@@ -88,19 +88,18 @@ const shutDown = () =>
 
 function Overcommitment({ now }: { now: Api["Overcommit"] }) {
   const percent = (label: string, initial: number) => numberField(`${label} (%)`, initial, 1);
-  const edit = action(t("Change the ratios"), () => ({
+  const edit = editing<Api["Overcommit"], Api["Overcommit"]>(t("Change the ratios"), {
     title: t("Change the ratios"),
     intro: t("Above 100%, VMs stop when a server runs out of memory or disk space."),
-    ...editing<Partial<Api["Overcommit"]>>(
-      ["overcommit", "set"],
-      {
-        vcpus_percent: setting("--vcpus=%", percent(t("vCPUs"), now.vcpus_percent)),
-        memory_percent: setting("--memory=%", percent(t("Memory"), now.memory_percent)),
-        disk_percent: setting("--disk=%", percent(t("Disk"), now.disk_percent)),
-      },
-      (body) => send("PUT", "/v1/overcommit", { ...now, ...body }),
-    ),
-  }));
+    read: "/v1/overcommit",
+    fields: (now) => ({
+      vcpus_percent: setting("--vcpus=%", percent(t("vCPUs"), now.vcpus_percent)),
+      memory_percent: setting("--memory=%", percent(t("Memory"), now.memory_percent)),
+      disk_percent: setting("--disk=%", percent(t("Disk"), now.disk_percent)),
+    }),
+    command: ["overcommit", "set"],
+    requests: (changed, now) => call("PUT", "/v1/overcommit", { ...now, ...changed }),
+  });
   return (
     <Panel title={t("Overcommitment")} actions={[may.administer() && edit]}>
       <Facts
@@ -120,7 +119,7 @@ function Joining({ required }: Api["JoinApproval"]) {
     title: t("Approval of new servers"),
     intro: label,
     command: () => ["node", "approval", required ? "off" : "on"],
-    run: () => send("PUT", "/v1/join-approval", { required: !required }),
+    requests: () => call("PUT", "/v1/join-approval", { required: !required }),
   }));
   return (
     <Panel title={t("Approval of new servers")} actions={[may.administer() && toggle]}>
@@ -140,7 +139,7 @@ export function GeneralSettings() {
     <>
       <Loaded from={useGet<Now>("/v1/settings")}>
         {(now) => (
-          <Panel title={t("City")} actions={[change(now), maintenance(now), shutDown()]}>
+          <Panel title={t("City")} actions={[change(), maintenance(now), shutDown()]}>
             <Facts
               of={[
                 !!now.maintenance_until && [t("Maintenance until"), <Time time={now.maintenance_until} />],

@@ -2,14 +2,15 @@
 import { send } from "../../api/client";
 import type { Api } from "../../api/types";
 import { option, splitList } from "../../forms/command";
+import { editing, setting } from "../../forms/edit";
 import { action, advanced, thenShow, type Values } from "../../forms/model";
-import { authorityField, editing, secretField, setting, textField, yesOrNo } from "../../forms/settings";
+import { authorityField, secretField, textField, yesOrNo } from "../../forms/settings";
 import { t } from "../../i18n";
 import { Said } from "../../ui/notices";
 import { Panel, removal } from "../../ui/Panel";
 import { Facts } from "../../ui/parts";
 import { Table } from "../../ui/Table";
-import { APP_SETTINGS, type SettingsProps, saveSettings } from "./shared";
+import { APP_SETTINGS, type SettingsProps, saveSettings, settingsCall } from "./shared";
 
 const setProxy = (proxy: Api["AppSettings"]["outbound_proxy"]) =>
   action(t("Set the proxy"), () => ({
@@ -93,18 +94,18 @@ const test = () =>
 
 const MIRRORS = Object.entries({ debian: "Debian", pypi: "PyPI", npm: "npm", composer: "Composer" });
 
-const setMirrors = ({ now }: SettingsProps) =>
-  action(t("Set the mirrors"), () => ({
+const setMirrors = () =>
+  editing<Api["AppSettings"], Values>(t("Set the mirrors"), {
     title: t("Set the mirrors"),
     manual: "operating/app-settings/registries",
-    ...editing<Values>(
-      APP_SETTINGS,
+    read: "/v1/app-settings",
+    fields: (now) =>
       Object.fromEntries(
         MIRRORS.map(([key, name]) => [key, setting(`--registry=${key}=%`, textField(name, now.registries[key]))]),
       ),
-      (registries) => saveSettings({ registries }),
-    ),
-  }));
+    command: APP_SETTINGS,
+    requests: (changed) => settingsCall({ registries: changed as Values }),
+  });
 
 export function ProxySettings({ now }: SettingsProps) {
   const proxy = now.outbound_proxy;
@@ -130,7 +131,7 @@ export function ProxySettings({ now }: SettingsProps) {
           ]}
         />
       </Panel>
-      <Panel title={t("Package mirrors")} actions={[setMirrors({ now })]}>
+      <Panel title={t("Package mirrors")} actions={[setMirrors()]}>
         <Facts of={MIRRORS.map(([key, name]) => [name, now.registries[key] ?? t("Default")])} />
       </Panel>
     </>

@@ -1,0 +1,108 @@
+// Every edit form: saved unchanged it changes nothing, and it keeps what a colleague changes while it is open.
+import assert from "node:assert/strict";
+import { log } from "./city.mjs";
+import { crawl } from "./crawl.mjs";
+import { Visitor } from "./visitor.mjs";
+
+const valuesOf = (visitor) => visitor.dialog.locator("form[data-edits]").evaluate((it) => [...new FormData(it)]);
+
+/** New values for the fields that can take one without knowledge of the form: numbers, and a few free texts. */
+function otherValues(form) {
+  const texts = { full_name: "Ana  Maria", email: "ana.maria@town.example", description: "Two  blanks" };
+  return [...form.querySelectorAll(".field:not(details *, fieldset *) > input")].flatMap((it) => {
+    const step = it.max !== "" && Number(it.value) + 1 > Number(it.max) ? -1 : 1;
+    const value = it.type === "number" && it.value ? String(Number(it.value) + step) : texts[it.name];
+    return value ? [{ name: it.name, value, old: it.value }] : [];
+  });
+}
+
+async function open(visitor, label) {
+  await visitor.press(label);
+  await visitor.dialog.locator("form[data-edits]").waitFor();
+  await visitor.settle();
+}
+
+async function type(visitor, name, value) {
+  await visitor.dialog.locator(`[name="${name}"]`).fill(value);
+  await visitor.settle();
+}
+
+async function save(visitor) {
+  await visitor.confirm();
+  await visitor.dialog.waitFor({ state: "detached" });
+  await visitor.main.locator(".menu[open]").waitFor({ state: "detached" });
+}
+
+async function saveUnchanged(admin, label) {
+  const sent = [];
+  const record = (it) => it.method() !== "GET" && sent.push(`${it.method()} ${it.url()}`);
+  admin.page.on("request", record);
+  await open(admin, label);
+  const before = await valuesOf(admin);
+  // Something that is not set up yet has empty required fields. The browser refuses these, and nothing else.
+  const refused = await admin.dialog
+    .locator(":is(input, select, textarea):invalid")
+    .evaluateAll((all) => all.map((it) => it.value));
+  assert.deepEqual(refused.filter(Boolean), [], `${label} accepts the present values`);
+  await admin.confirm();
+  if (refused.length === 0) await admin.dialog.getByText("Nothing has changed").waitFor();
+  await admin.closeForm();
+  await open(admin, label);
+  assert.deepEqual(await valuesOf(admin), before, `${label} has changed nothing`);
+  admin.page.off("request", record);
+  assert.deepEqual(sent, [], `${label} sends nothing`);
+}
+
+/** The first two changes of the open form that the server would accept without a grave consequence. */
+async function harmlessChanges(admin) {
+  const candidates = await admin.dialog.locator("form").evaluate(otherValues);
+  const found = [];
+  for (const change of candidates.length < 2 ? [] : candidates) {
+    await type(admin, change.name, change.value);
+    if ((await admin.dialog.locator("[data-refused], .danger, :invalid").count()) === 0) found.push(change);
+    await type(admin, change.name, change.old);
+    if (found.length === 2) break;
+  }
+  return found;
+}
+
+async function editTogether(admin, colleague, label, [mine, theirs]) {
+  await type(admin, mine.name, mine.value);
+  await colleague.go(new URL(admin.page.url()).hash);
+  await open(colleague, label);
+  await type(colleague, theirs.name, theirs.value);
+  await save(colleague);
+  await save(admin);
+  await open(admin, label);
+  const now = new Map(await valuesOf(admin));
+  assert.deepEqual([now.get(mine.name), now.get(theirs.name)], [mine.value, theirs.value], `${label} keeps both`);
+  for (const { name, old } of [mine, theirs]) await type(admin, name, old);
+  await save(admin);
+}
+
+/** Also inspects each page, as `crawl` does. */
+export async function checkEditForms(admin) {
+  const colleague = await (await Visitor.open(admin.page.context().browser(), "colleague")).logIn();
+  const opened = new Set();
+  const shared = [];
+  const check = async (screen) => {
+    for (const label of await admin.main.locator("button[data-edits]").allTextContents()) {
+      // The buttons of a detail page's header are on each of its tabs.
+      const isInHeader = await admin.main.locator("button[data-edits]:not(section *)", { hasText: label }).count();
+      const key = `${isInHeader ? screen.replace(/-detail.*/, "-detail") : screen} ${label}`;
+      if (opened.has(key)) continue;
+      opened.add(key);
+      await saveUnchanged(admin, label);
+      const changes = await harmlessChanges(admin);
+      if (changes.length < 2) await admin.closeForm();
+      else {
+        await editTogether(admin, colleague, label, changes);
+        shared.push(label);
+      }
+    }
+  };
+  await crawl(admin, { check });
+  await colleague.close();
+  assert.ok(shared.includes("Change the quota"), `only these forms were edited together: ${shared}`);
+  log(`saved ${opened.size} edit forms unchanged, and edited ${shared.length} beside a colleague`);
+}

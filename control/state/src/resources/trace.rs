@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use scp_model::{
-    NodeId, ProjectId, ResourceId, VmId,
+    Kind, NodeId, ProjectId, ResourceId, VmId,
     app::InstanceKey,
     database::Database,
     network::{
@@ -16,6 +16,7 @@ use scp_model::{
     },
     node::Node,
     resource::Resource,
+    volume::{NFS_PORT, Volume},
 };
 
 use crate::State;
@@ -38,7 +39,7 @@ pub enum Trace {
     /// The packet goes to the perimeter rules of the sender's server. `step` is the rule that decides; if
     /// `None`, the packet leaves the city.
     Perimeter { router: ResourceId, step: Option<Step>, node: Option<NodeId> },
-    /// The sender's own router answers: as gateway, DNS server, metadata server or database proxy.
+    /// The sender's own router answers: as gateway, DNS server, metadata server, database proxy or share.
     Router,
     /// A rule of that security group admits the packet, on that node.
     Allowed { group: ResourceId, rule: Rule, node: Option<NodeId> },
@@ -167,14 +168,17 @@ impl State {
     }
 
     fn trace_out(&self, from: VmId, to: IpAddr, payload: Payload) -> Trace {
-        if let Some(trace) = self.trace_bridged(from, to, payload) {
-            return trace;
-        }
-
         let own = self.ports_of(from).find_map(|(_, port)| self.subnet_with(port.network, to));
         let is_inside = own.is_some() || to == METADATA;
         let routed =
             self.ports_of(from).find_map(|(port, spec)| Some((port, self.route_to(spec.network, to)?)));
+        if !is_inside && routed.is_none() && self.is_service_of_project(from, to) {
+            return Trace::NoWay(NoWay::Apart);
+        }
+        if let Some(trace) = self.trace_bridged(from, to, payload) {
+            return trace;
+        }
+
         let local = self.ports_of(from).find(|(_, spec)| self.subnet_with(spec.network, to).is_some());
         let way_out = if is_inside { None } else { self.way_out(from).map(|(port, _)| port) };
         let sender = local.map(|(port, _)| port).or(routed.map(|(port, _)| port)).or(way_out);
@@ -209,6 +213,15 @@ impl State {
             _ => None,
         };
         Trace::Perimeter { router, step, node }
+    }
+
+    /// Whether a share, database, load balancer or iSCSI export of the VM's project has this address.
+    fn is_service_of_project(&self, vm: VmId, address: IpAddr) -> bool {
+        let project = self.compute.vms.get(&vm).map(|vm| vm.spec.project);
+        let networks = self.resources_of(Kind::Network).filter(|network| network.project == project);
+        let mut owners =
+            networks.filter_map(|network| self.derived.resources.addresses.get(&(network.id, address)));
+        owners.any(|owner| !matches!(owner.kind, Kind::Port | Kind::Subnet))
     }
 
     /// Whether routing and firewall rules let an application instance open a TCP connection to this address outside its networks.
@@ -312,8 +325,15 @@ impl State {
             database.network == subnet.map(|subnet| subnet.network) && database.addresses.contains(&to)
         };
         let database = self.each::<Database>().map(|(_, database)| database).find(has_address);
-        let is_own =
-            to == METADATA || database.is_some() || subnet.is_some_and(|subnet| subnet.gateway == Some(to));
+        let mut shares = self.each::<Volume>().filter_map(|(_, volume)| volume.share);
+        let is_share = shares.any(|share| {
+            share.network == subnet.map(|subnet| subnet.network)
+                && share.open_address().map(IpAddr::V4) == Some(to)
+        });
+        let is_own = to == METADATA
+            || is_share
+            || database.is_some()
+            || subnet.is_some_and(|subnet| subnet.gateway == Some(to));
         if !is_own {
             return false;
         }
@@ -323,7 +343,8 @@ impl State {
             Payload::Tcp(port) => {
                 let is_metadata = to == METADATA && port == 80;
                 let engine_port = database.map(|database| database.engine.port());
-                is_metadata || engine_port.is_some_and(|first| (first..=first + 1).contains(&port))
+                let first_port = if is_share { Some(NFS_PORT) } else { engine_port };
+                is_metadata || first_port.is_some_and(|first| (first..=first + 1).contains(&port))
             }
             Payload::Udp(_) | Payload::Other => false,
         }

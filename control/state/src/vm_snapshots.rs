@@ -1,7 +1,7 @@
 //! Finds the snapshots of a VM, and the volumes that they revert.
 
 use scp_model::{
-    Name, VmId,
+    Level, Name, ResourceId, VmId,
     image::Image,
     resource::Resource,
     vm::snapshot::{SnapshotPart, SourceVolume},
@@ -17,9 +17,21 @@ impl State {
         parts.filter(move |(_, part)| part.vm == vm)
     }
 
-    /// The images of one snapshot; empty if there is none of that name.
+    /// The images of one snapshot; empty if there is none of that name. Below level 5 they include deleted images whose
+    /// data a volume still needs, as they do on servers of release 0.4.
     pub fn vm_snapshot(&self, vm: VmId, name: &Name) -> Vec<(&Image, &SnapshotPart)> {
-        self.snapshot_parts(vm).filter(|(_, part)| part.name == *name).collect()
+        let named = self.snapshot_parts(vm).filter(|(_, part)| part.name == *name);
+        named.filter(|(image, _)| !image.is_deleted || self.level < Level::FIFTH).collect()
+    }
+
+    /// The snapshots that were taken of a volume, alone or with its VM's other disks.
+    pub fn snapshots_of_volume(&self, volume: ResourceId) -> impl Iterator<Item = &Image> {
+        self.compute.images.values().filter(move |image| {
+            let is_part = image.snapshot.as_ref().is_some_and(|part| part.source.id == volume);
+            let is_single =
+                image.source.is_some_and(|source| source.volume == volume && source.clone.is_none());
+            (is_part || is_single) && !image.is_deleted && !image.is_archive
+        })
     }
 
     /// The volume that is reverted to a snapshot taken of `source`: that volume itself, or the one that has

@@ -55,6 +55,10 @@ routes! {
     content(name: &str = ID_OR_NAME): get "/v1/volumes/{name}/content", query: VolumeContentQuery
         => 200: Vec<u8> as "application/octet-stream";
 
+    /// The snapshots of a volume or share, the oldest first. To revert to one, change the volume with `image` and `revert`.
+    list_volume_snapshots(name: &str = ID_OR_NAME): get "/v1/volumes/{name}/snapshots", query: OneQuery
+        => 200: List<Image>;
+
     /// Let a volume that has no usable replica continue with a damaged one. The writes that it lacks are lost.
     accept_replica(name: &str = ID_OR_NAME):
         post "/v1/volumes/{name}/accept", query: OneQuery, body: ReplicaAccept

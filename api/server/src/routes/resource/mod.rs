@@ -126,6 +126,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .routes(route!(change_egress, egress::change_egress))
         .routes(route!(offer, treaty::offer))
         .routes(route!(content, volume::content))
+        .routes(route!(list_volume_snapshots, volume::list_snapshots))
         .routes(route!(accept_replica, volume::accept_replica))
         .routes(route!(zero_damaged_blocks, volume::zero_damaged_blocks))
         .routes(route!(compare_replicas, volume::compare_replicas))

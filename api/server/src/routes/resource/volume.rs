@@ -31,7 +31,7 @@ use crate::{
     body::{Body, Params},
     texts,
     v1::{self, NewResource, Problem},
-    view::{encryption, last_app},
+    view::{self, encryption, last_app},
 };
 
 impl Served for Volume {
@@ -318,6 +318,26 @@ pub(crate) async fn content(
         None => call.cluster().read_volume(volume.id).await?,
     };
     Ok(call.bytes(length, bytes))
+}
+
+pub(crate) async fn list_snapshots(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let volume = call.find_resource(Kind::Volume, &name, query.project.as_deref())?;
+    call.may(Action::ImageRead, scope(volume.project))?;
+
+    // A copy in another project is that project's image.
+    let mut snapshots: Vec<&Image> = call
+        .state
+        .snapshots_of_volume(volume.id)
+        .filter(|image| Some(image.project) == volume.project)
+        .collect();
+    snapshots.sort_by_key(|image| image.created_at);
+
+    let items = snapshots.into_iter().map(|image| view::image(&call.state, image)).collect();
+    call.ok(&v1::List { items, next_page_token: None })
 }
 
 pub(crate) async fn accept_replica(

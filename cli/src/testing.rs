@@ -49,6 +49,7 @@ pub fn vm(name: &str, phase: v1::VmPhase) -> v1::Vm {
         migration: None,
         has_boot_volume: false,
         deleted_with_it: Vec::new(),
+        own_security_group: None,
         hardware: Default::default(),
         protected: false,
         labels: Default::default(),

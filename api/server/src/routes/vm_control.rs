@@ -8,8 +8,9 @@ use scp_api_core::{
 };
 use scp_model::{
     Command, Resources, Subject, VmId,
-    command::{ControlVm, VmSize},
+    command::{ChangeResource, ControlVm, VmSize},
     network::spec::SecurityGroup,
+    resource::{Of, Spec},
     vm::{
         Vm,
         control::{OwnGroup, VmAction},
@@ -40,7 +41,8 @@ pub(crate) async fn control_vm(
         call.may(Action::ResourceManage, Scope::Project(vm.spec.project))?;
     }
 
-    let command = command(id, parse_action(&call.state, vm, &body)?);
+    let action = parse_action(&call.state, vm, &body)?;
+    let command = change_of_own_group(&call.state, id, &action).unwrap_or_else(|| command(id, action));
     if body.action == VmActionKind::Rebuild {
         let root = call.state.root_of(id);
         let replaced = Replaced { vm: Some(id), volumes: root.as_slice(), purges: body.purge };
@@ -119,15 +121,24 @@ fn own_group(state: &State, vm: &Vm, allow: &[v1::SecurityRule], invalid: &mut I
     let look = Look::new(state, Some(vm.spec.project));
     let rules = rules(&look, "allow", allow, invalid)?;
 
-    let secured = || state.ports_of(vm.id).filter(|(_, port)| !port.options.has_no_port_security);
-    let restricts_egress = secured().any(|(_, port)| !port.groups.is_empty());
-    // If some ports have groups, the new group joins only those.
-    let ports = secured().filter(|(_, port)| !restricts_egress || !port.groups.is_empty());
+    let ports = state.ports_for_own_group(vm.id);
+    let restricts_egress = ports.iter().any(|(_, port)| !port.groups.is_empty());
     Some(VmAction::AddOwnGroup(Box::new(OwnGroup {
         group: SecurityGroup { rules, restricts_egress, ..SecurityGroup::default() },
-        ports: ports.map(|(port, _)| port.id).collect(),
+        ports: ports.iter().map(|(port, _)| port.id).collect(),
         replaces: None,
     })))
+}
+
+/// If the action adds an own group to a VM that has one, returns the command that adds the rules to that group instead.
+fn change_of_own_group(state: &State, vm: VmId, action: &VmAction) -> Option<Command> {
+    let VmAction::AddOwnGroup(added) = action else { return None };
+    let own = state.own_group_of(vm)?;
+    let mut group = SecurityGroup::of(&own.spec)?.clone();
+    group.rules.extend(added.group.rules.iter().copied());
+
+    let change = ChangeResource { id: own.id, basis: own.generation, spec: Spec::SecurityGroup(group) };
+    Some(Command::ChangeResource(Box::new(change)))
 }
 
 fn requested_size(state: &State, vm: &Vm, flavor: Option<&str>, invalid: &mut Invalid) -> Option<VmSize> {

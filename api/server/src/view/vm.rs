@@ -10,7 +10,7 @@ use scp_model::{
         explain::{Explanation, NodeVerdict, Obstacle},
         sandbox::{Power, RestartPolicy},
     },
-    vm::{Vm, VmPhase},
+    vm::{Vm, VmPhase, migration::MigrationPhase},
 };
 use scp_state::State;
 
@@ -41,6 +41,8 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
     let spec = &vm.spec;
     let blank = || v1::Reference { id: String::new(), name: String::new() };
     let node = vm.placement.and_then(|placement| state.nodes.get(&placement.node));
+    let own_group = state.own_group_of(vm.id);
+
     v1::Vm {
         id: vm.id.to_string(),
         name: spec.name.to_string(),
@@ -69,6 +71,8 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
         addresses: addresses(state, vm),
         floating_ip: floating_ip(state, vm),
         forwards: forwards(state, vm),
+        own_security_group: own_group
+            .map(|group| v1::Reference { id: group.id.to_string(), name: group.name.to_string() }),
         volumes: volumes(state, vm),
         zone: spec.zone.as_ref().map(ToString::to_string),
         anti_affinity: spec.anti_affinity.as_ref().map(ToString::to_string),
@@ -89,6 +93,7 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
             .control
             .migration
             .as_ref()
+            .filter(|migration| migration.phase != MigrationPhase::Done || vm.node() == Some(migration.to))
             .map(|migration| Box::new(super::vm_control::migration(state, migration))),
         protected: vm.is_protected,
         labels: labels_of(state, Subject::Vm(vm.id)),

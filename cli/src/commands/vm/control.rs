@@ -126,6 +126,9 @@ pub fn rows(vm: &v1::Vm) -> impl Iterator<Item = (&'static str, String)> + use<>
     if let Some(group) = &vm.affinity {
         rows.push(("affinity", group.clone()));
     }
+    if let Some(group) = &vm.own_security_group {
+        rows.push(("own group", group.name.clone()));
+    }
     if vm.locked {
         rows.push(("locked", "yes".to_owned()));
     }

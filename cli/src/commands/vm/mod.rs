@@ -336,11 +336,14 @@ pub fn rows(vms: &[v1::Vm]) -> String {
     table(
         ["NAME", "PHASE", "NODE", "FLAVOR", "IMAGE", "PROJECT", "ID", "ADDRESS"],
         vms.iter().map(|vm| {
+            // These marks have no spaces, so that scripts find the other columns where they expect them.
+            let locked = if vm.locked { ",locked" } else { "" };
+            let pending = if vm.resources_until_start.is_some() { "(pending)" } else { "" };
             [
                 vm.name.clone(),
-                known_phase(vm).into(),
+                format!("{}{locked}", known_phase(vm)),
                 vm.node.as_ref().map(|node| node.name.clone()).unwrap_or_default(),
-                vm.flavor.clone(),
+                format!("{}{pending}", vm.flavor),
                 vm.image.name.clone(),
                 vm.project.name.clone(),
                 vm.id.clone(),
@@ -468,6 +471,16 @@ mod tests {
              web     running  n1    small   debian-12  library  0198c3a2-0000-7000-8000-000000000001  10.200.0.7\n\
              worker  pending  -     small   debian-12  library  0198c3a2-0000-7000-8000-000000000001  10.200.0.7\n"
         );
+    }
+
+    #[test]
+    fn a_list_of_vms_marks_a_lock_and_a_size_that_the_guest_lacks() {
+        let mut vm = testing::vm("web", v1::VmPhase::Running);
+        vm.locked = true;
+        vm.resources_until_start = Some(v1::Resources { vcpus: 4, ..vm.resources });
+
+        let listed = rows(&[vm]);
+        assert!(listed.contains("running,locked  n1    small(pending)"), "{listed}");
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub enum VmActionKind {
     PowerOff,
     /// Give its guest `shutdown_timeout_s` to shut down.
     SetShutdownTimeout,
-    /// Give it a security group of its own, with the rules in `allow`. Its outgoing traffic stays as it is.
+    /// Add the rules in `allow` to its own security group, which is created if it has none. Its outgoing traffic stays as it is.
     AddOwnGroup,
 }
 

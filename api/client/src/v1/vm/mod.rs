@@ -115,6 +115,9 @@ pub struct Vm {
     /// Ports of floating IPs that are forwarded to the VM.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forwards: Vec<VmForward>,
+    /// The security group whose rules apply only to this VM. The action `add_own_group` adds rules to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub own_security_group: Option<Reference>,
     /// The VM's disks that survive the loss of its server, the boot disk first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Reference>,
@@ -136,7 +139,7 @@ pub struct Vm {
     /// The previous flavor, while a resize waits for its confirmation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resized_from: Option<String>,
-    /// The current or most recent live migration.
+    /// The current or most recent live migration, unless the VM has left the node to which that moved it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<Box<VmMigration>>,
     /// Whether the VM boots from a volume that existed before it.

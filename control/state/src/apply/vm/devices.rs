@@ -38,6 +38,24 @@ impl State {
         if is_shared { None } else { group.made_for }
     }
 
+    /// The ports that get a rule for the VM alone: those with security groups, or else all that can have one.
+    pub fn ports_for_own_group(&self, vm: VmId) -> Vec<(&Resource, &Port)> {
+        let secured = self.ports_of(vm).filter(|(_, port)| !port.options.has_no_port_security);
+        let (bare, grouped): (Vec<_>, Vec<_>) = secured.partition(|(_, port)| port.groups.is_empty());
+        if grouped.is_empty() { bare } else { grouped }
+    }
+
+    /// The security group whose rules apply to this VM and to nothing else.
+    pub fn own_group_of(&self, vm: VmId) -> Option<&Resource> {
+        let ports = self.ports_for_own_group(vm);
+        let &(_, first) = ports.first()?;
+        let common = first.groups.iter().filter(|id| ports.iter().all(|(_, port)| port.groups.contains(*id)));
+        let mut groups =
+            common.filter_map(|id| self.resources.get(&ResourceKey { kind: Kind::SecurityGroup, id: *id }));
+        let own = groups.find(|group| self.owner_of_group(group) == Some(vm))?;
+        Some(&**own)
+    }
+
     fn resource_of_project(&self, key: ResourceKey, project: ProjectId) -> Result<Resource, Rejection> {
         let resource = self.known_resource(key)?;
         if resource.project != Some(project) {

@@ -66,6 +66,9 @@ pub enum Command {
         name: String,
         #[command(flatten)]
         options: Options,
+        /// The port at which a TCP load balancer listens
+        #[arg(long)]
+        port: Option<u16>,
         /// Remove the selector: only VMs that were added by name are members
         #[arg(long, conflicts_with = "selector")]
         no_selector: bool,
@@ -264,8 +267,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Delete { names, options } => {
             return super::delete::<LoadBalancer>(app, names, *options).await;
         }
-        Command::Set { name, options, no_selector, remove_route } => {
-            let mut change = LoadBalancerChange { remove_routes: remove_route.clone(), ..options.change() };
+        Command::Set { name, options, port, no_selector, remove_route } => {
+            let mut change =
+                LoadBalancerChange { port: *port, remove_routes: remove_route.clone(), ..options.change() };
             if *no_selector {
                 change.selector.get_or_insert_default();
             }

@@ -239,6 +239,9 @@ pub(super) fn load_balancer(
         (Some(Front::Tcp(before)), Front::Tcp(port)) if port.is_none() || port == *before => {
             Front::Tcp(*before)
         }
+        (Some(Front::Tcp(_)), Front::Tcp(port)) if state.level >= Level::FIFTH => {
+            Front::Tcp(Some(free_port(state, port)?))
+        }
         (Some(_), _) => {
             return Err(invalid("protocol", "and port cannot change: create another load balancer"));
         }

@@ -111,6 +111,9 @@ pub struct LoadBalancerCreate {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct LoadBalancerChange {
+    /// The port at which a TCP load balancer listens. Unless it is private, ports outside 20000 to 29999 need an operator.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
     pub member_port: Option<u16>,
     /// Ids or names of VMs.
     pub add_members: Vec<String>,

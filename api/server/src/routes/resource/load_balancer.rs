@@ -37,6 +37,8 @@ use crate::{
     view,
 };
 
+const HTTP_HAS_NO_PORT: &str = "http is served at the router's own ports, by host name";
+
 impl Served for LoadBalancer {
     type View = v1::LoadBalancer;
     type Create = v1::LoadBalancerCreate;
@@ -109,6 +111,10 @@ impl Served for LoadBalancer {
             changed.monitor = Some(changed_monitor(changed.monitor.unwrap_or_default(), change));
         }
 
+        if body.port.is_some() {
+            changed.front = invalid.take("port", with_port(changed.front, body.port))?;
+        }
+
         match &mut changed.front {
             Front::Http(site) => {
                 invalid.check(body.allow.is_none(), "allow", message::sources_need_tcp().english());
@@ -133,6 +139,19 @@ impl Served for LoadBalancer {
         }
 
         Some(Spec::LoadBalancer(changed))
+    }
+
+    fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {
+        let moved = after.filter(|after| after.front != self.front);
+        moved.map_or(Ok(()), |after| may_open_port(call, after))
+    }
+}
+
+fn with_port(front: Front, port: Option<u16>) -> Result<Front, &'static str> {
+    match front {
+        Front::Tcp(_) | Front::Closed => Ok(Front::Tcp(port)),
+        Front::Private(private) => Ok(Front::Private(PrivateFront { port, ..private })),
+        Front::Http(_) => Err(HTTP_HAS_NO_PORT),
     }
 }
 
@@ -160,7 +179,7 @@ impl Made for LoadBalancer {
     fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
         let front = match (body.protocol.as_str(), body.port) {
             ("http" | "https", None) => Ok(Front::Http(Site::default())),
-            ("http" | "https", Some(_)) => Err("http is served at the router's own ports, by host name"),
+            ("http" | "https", Some(_)) => Err(HTTP_HAS_NO_PORT),
             ("tcp", port) => Ok(Front::Tcp(port)),
             _ => Err("is http or tcp"),
         };

@@ -102,13 +102,21 @@ fn may_change(call: &Call, subject: Subject) -> Result<(), Problem> {
     call.may(actions(subject).manage, call.state.project_of(subject).map_or(Scope::City, Scope::Project))
 }
 
+fn is_share(entry: &Resource) -> bool {
+    entry.deleted_vm().is_none() && matches!(&entry.spec, Spec::Volume(volume) if volume.share.is_some())
+}
+
+fn is_of_kind(entry: &Resource, kind: &str) -> bool {
+    if kind == "share" { is_share(entry) } else { kind == entry.trash_subject().kind() }
+}
+
 /// Finds an entry by id or name, among those that the caller may see.
 fn find_entry<'a>(call: &'a Call, text: &str, query: &v1::TrashQuery) -> Result<&'a Resource, Problem> {
     let project =
         query.project.as_deref().map(|text| call.find_project(text)).transpose()?.map(|project| project.id);
     let candidates = call.state.trash().filter(|entry| {
         project.is_none_or(|project| entry.project == Some(project))
-            && query.kind.as_deref().is_none_or(|kind| kind == entry.trash_subject().kind())
+            && query.kind.as_deref().is_none_or(|kind| is_of_kind(entry, kind))
             && sees_entry(call, entry)
     });
 
@@ -156,6 +164,7 @@ fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
     Some(v1::TrashEntry {
         id: subject.id(),
         kind: subject.kind().into(),
+        is_share: is_share(entry),
         name: entry.trash_name().to_string(),
         project: project_reference(state, entry.project?),
         size_mib: entry.disk_mib()

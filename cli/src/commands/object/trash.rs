@@ -65,7 +65,7 @@ pub enum Command {
 #[derive(Debug, clap::Args)]
 pub struct Kind {
     /// Only entries of this kind
-    #[arg(long, value_parser = ["vm", "volume", "database", "app"])]
+    #[arg(long, value_parser = ["vm", "volume", "share", "database", "app"])]
     kind: Option<String>,
 }
 
@@ -90,7 +90,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             if *all {
                 let query = v1::ListQuery { project: Some(project(app).await?), ..v1::ListQuery::default() };
                 found = list(app, query).await?;
-                found.retain(|entry| kind.kind.as_ref().is_none_or(|kind| *kind == entry.kind));
+                found.retain(|entry| {
+                    kind.kind.as_ref().is_none_or(|kind| *kind == entry.kind || kind == entry.noun())
+                });
             }
 
             for entry in entries {
@@ -166,7 +168,7 @@ async fn restore(app: &App, entry: &TrashEntry, name: Option<String>) -> Result<
     let id = &entry.id;
     let renamed = name.as_ref().map(|name| format!(" as {name}")).unwrap_or_default();
     client.restore_from_trash(id, &exactly(entry), &v1::TrashRestore { name }).await?;
-    app.out.talk(format!("The {} {} is restored{renamed}.", entry.kind, entry.name));
+    app.out.talk(format!("The {} {} is restored{renamed}.", entry.noun(), entry.name));
 
     let warn_of_addresses = |now: Vec<&String>| {
         for lost in entry.addresses.iter().filter(|address| !now.contains(address)) {
@@ -239,7 +241,7 @@ async fn purge(app: &App, entries: &[TrashEntry], yes: bool) -> Result<()> {
 
     for entry in entries {
         app.client().await?.purge_from_trash(&entry.id, &exactly(entry)).await?;
-        app.out.talk(format!("The {} {} is purged.", entry.kind, entry.name));
+        app.out.talk(format!("The {} {} is purged.", entry.noun(), entry.name));
     }
 
     Ok(())
@@ -276,7 +278,7 @@ fn describe_entries(entries: &[TrashEntry]) -> String {
     match entries.len() {
         ..=NAMED_MAX => entries
             .iter()
-            .map(|entry| format!("{} {}", entry.kind, entry.name))
+            .map(|entry| format!("{} {}", entry.noun(), entry.name))
             .collect::<Vec<_>>()
             .join(", "),
         many => count(many, "item"),
@@ -289,7 +291,7 @@ fn rows(entries: &[TrashEntry]) -> String {
         entries.iter().map(|entry| {
             [
                 entry.name.clone(),
-                entry.kind.clone(),
+                entry.noun().to_owned(),
                 mib(entry.size_mib),
                 entry.deleted_at.to_string(),
                 entry.expires_at.to_string(),

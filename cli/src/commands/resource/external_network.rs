@@ -52,7 +52,7 @@ pub enum Command {
 }
 
 impl Shown for ExternalNetwork {
-    const COLUMNS: [&str; 3] = ["RANGE", "GATEWAY", "GIVEN"];
+    const COLUMNS: [&str; 3] = ["RANGE", "GATEWAY", "FLOATING IPS"];
     const IS_OF_CITY: bool = true;
     const CREATE: &str = "external-network create NAME --range 203.0.113.8/29 --gateway 203.0.113.9";
 
@@ -69,7 +69,7 @@ impl Shown for ExternalNetwork {
             ("interface", self.interface.clone().unwrap_or_default()),
             ("vlan", self.vlan.map(|vlan| vlan.to_string()).unwrap_or_default()),
             ("VMs reach servers", yes_no(self.reaches_servers)),
-            ("given", given),
+            ("floating IPs", given),
         ]
     }
 }

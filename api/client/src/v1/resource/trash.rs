@@ -12,6 +12,9 @@ pub struct TrashEntry {
     pub id: String,
     /// `vm`, `volume` or `database`.
     pub kind: String,
+    /// Whether the volume is a share.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_share: bool,
     pub name: String,
     pub project: Reference,
     /// Size of the entry's disks in the trash.
@@ -32,6 +35,13 @@ pub struct TrashEntry {
     pub expires_at: Time,
 }
 
+impl TrashEntry {
+    /// The entry's kind as users know it.
+    pub fn noun(&self) -> &str {
+        if self.is_share { "share" } else { &self.kind }
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TrashRestore {
@@ -48,7 +58,7 @@ pub struct TrashQuery {
     /// Only entries of this project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// Only entries of this kind: `vm`, `volume` or `database`.
+    /// Only entries of this kind: `vm`, `volume`, `share`, `database` or `app`. Shares are volumes too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
 }

@@ -38,10 +38,8 @@ impl Served for ExternalNetwork {
             interface: self.interface.clone(),
             vlan: self.vlan,
             reaches_servers: self.reaches_servers,
-            given: state
-                .users_of(resource.key())
-                .filter(|user| !matches!(user.spec.kind(), Kind::Router | Kind::Network))
-                .count() as u64,
+            given: state.users_of(resource.key()).filter(|user| user.spec.kind() == Kind::FloatingIp).count()
+                as u64,
         }
     }
 

@@ -1,6 +1,8 @@
 //! Formats state machine rejections for the caller: names instead of ids, and a remedy that works when pasted.
 //! The message names nothing that the caller may not see.
 
+use std::collections::BTreeSet;
+
 use scp_client::{
     problem::{Code, quota_command},
     shell::quoted,
@@ -11,11 +13,11 @@ use scp_model::{
     app::App,
     message,
     rejection::QuotaResource,
-    resource::{Of, Resource},
+    resource::{Of, Resource, Spec},
     vm::VmPhase,
     volume::{Flattening, Volume},
 };
-use scp_state::State;
+use scp_state::{State, titled};
 
 use super::{
     authorize::{Action, Scope},
@@ -27,6 +29,8 @@ use crate::texts;
 
 /// Maximum number of objects that are named; further ones are only counted.
 const NAMED_MAX: usize = 3;
+/// The same for a list of objects that the caller has to work through.
+const USERS_NAMED_MAX: usize = 10;
 
 impl Call {
     /// The remedy for a project whose files have reached its share of a server's disk.
@@ -80,6 +84,18 @@ impl Call {
             Rejection::InUse { subject: Subject::Resource(key), .. } if key.kind == Kind::Database => {
                 database_in_use(state, *key, rejection)
             }
+            Rejection::InUse { subject: subject @ Subject::Resource(key), by } if self.sees(*subject) => {
+                let users = state
+                    .users_of(*key)
+                    .filter(|user| user.key() != *key && user.spec.kind() != Kind::Subnet);
+                let users =
+                    self.named(users.map(user_subject).collect()).unwrap_or_else(|| by.clone().into());
+                with_name(state, *subject, rejection).remedy(texts::delete_or_detach_first(&users))
+            }
+            Rejection::InUse { subject: subject @ Subject::Project(project), by } if self.sees(*subject) => {
+                let users = self.named(contents(state, *project)).unwrap_or_else(|| by.clone().into());
+                with_name(state, *subject, rejection).remedy(texts::delete_or_detach_first(&users))
+            }
             Rejection::NotFound { subject }
             | Rejection::IdTaken { subject }
             | Rejection::InUse { subject, .. }
@@ -109,6 +125,20 @@ impl Call {
             | Rejection::Coded { .. }
             | Rejection::KeyReused => rejection.into(),
         }
+    }
+
+    /// Lists the objects that the caller may see, and counts the others. `None` if the caller sees none.
+    fn named(&self, subjects: BTreeSet<Subject>) -> Option<Text> {
+        let seen = subjects.iter().filter(|subject| self.sees(**subject));
+        let titles = seen.filter_map(|subject| title(&self.state, *subject));
+        let titles: Vec<Text> = titles.take(USERS_NAMED_MAX).collect();
+        if titles.is_empty() {
+            return None;
+        }
+
+        let list = Text::joined(&titles, scp_model::texts::list);
+        let others = subjects.len() - titles.len();
+        Some(if others == 0 { list } else { scp_model::texts::more(&list, &others) })
     }
 
     /// Whether the caller may know the subject's name.
@@ -219,6 +249,43 @@ impl Call {
 pub fn trash_holds_space() -> Problem {
     Problem::new(Code::NoRoom, message::trash_holds_space())
         .remedy(texts::choose_smaller_size_or_purge().colon(&"scpctl trash list -A; scpctl trash purge NAME"))
+}
+
+fn title(state: &State, subject: Subject) -> Option<Text> {
+    let is_share =
+        |key: ResourceKey| state.spec_of::<Volume>(key.id).is_some_and(|volume| volume.share.is_some());
+    let kind = match subject {
+        Subject::Resource(key) if key.kind == Kind::Volume && is_share(key) => "share",
+        _ => subject.kind(),
+    };
+    Some(titled(kind, state.name_of(subject)?))
+}
+
+/// The object that users know a resource by: a VM's port stands for the VM.
+fn user_subject(user: &Resource) -> Subject {
+    match &user.spec {
+        Spec::Port(port) => port.vm.map_or(Subject::Resource(user.key()), Subject::Vm),
+        _ => Subject::Resource(user.key()),
+    }
+}
+
+/// The objects that keep a project from being deleted, without those that are deleted with a VM.
+fn contents(state: &State, project: ProjectId) -> BTreeSet<Subject> {
+    let vms = state.compute.vms.values().filter(|vm| vm.spec.project == project);
+    let keypairs = state.tenancy.keypairs.values().filter(|keypair| keypair.project == project);
+    let images = state.compute.images.values().filter(|image| image.project == project);
+    let images = images.filter(|image| !image.is_deleted && !image.is_archive);
+
+    let kinds = [Kind::Port, Kind::FloatingIp, Kind::Volume, Kind::Database, Kind::App, Kind::LoadBalancer];
+    let resources = kinds.into_iter().flat_map(|kind| state.resources_of(kind));
+    let resources =
+        resources.filter(|resource| resource.project == Some(project) && resource.made_for.is_none());
+
+    let mut all: BTreeSet<Subject> = resources.map(user_subject).collect();
+    all.extend(vms.map(|vm| Subject::Vm(vm.id)));
+    all.extend(images.map(|image| Subject::Image(image.id)));
+    all.extend(keypairs.map(|keypair| Subject::Keypair(keypair.id)));
+    all
 }
 
 /// Whether resources of any project can use the subject.

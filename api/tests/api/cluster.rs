@@ -90,6 +90,8 @@ pub struct TestCluster {
     leader: Mutex<NodeId>,
     /// The free disk space that the node reports.
     pub disk_mib_free: Mutex<Option<u64>>,
+    /// The addresses that are connected to every share.
+    pub share_clients: Mutex<Vec<std::net::IpAddr>>,
     pub problems: Mutex<Vec<scp_backend::server_health::ServerProblem>>,
     /// The nodes' reachability and status, as this node sees them.
     pub contacts: Mutex<BTreeMap<NodeId, Contact>>,
@@ -132,6 +134,7 @@ impl TestCluster {
             voters: Mutex::new(vec![node]),
             leader: Mutex::new(node),
             disk_mib_free: Mutex::default(),
+            share_clients: Mutex::default(),
             problems: Mutex::default(),
             contacts: Mutex::default(),
             audit: Mutex::default(),
@@ -333,7 +336,9 @@ impl Nodes for TestCluster {
             NodeRequest::FormatDisk(it) => it.reply(&cluster_replies::added(&it.device, it.disk)),
             NodeRequest::AttachDisk(it) => it.reply(&cluster_replies::added("/dev/sdb", it.disk)),
             NodeRequest::GetChapPassword(it) => it.reply(&Ok("sixteen-letters!".into())),
-            NodeRequest::ListShareClients(it) => it.reply(&Ok(Vec::new())),
+            NodeRequest::ListShareClients(it) => {
+                it.reply(&Ok(self.share_clients.lock().expect("no panic").clone()))
+            }
             NodeRequest::CompareReplicas(it) => it.reply(&Ok(None)),
             NodeRequest::ShutDown(it) => it.reply(&Ok(())),
             NodeRequest::GetOldestAuditTime(it) => it.reply(&None),

@@ -48,6 +48,7 @@ mod redundancy;
 mod residency;
 mod revocation;
 mod roles;
+mod second_use_vms;
 mod services;
 mod sessions;
 mod shares;

@@ -190,11 +190,10 @@ fn app_logs(
 }
 
 /// Lists the logs and mail that a server has not removed because it is down or has left. A purged application
-/// leaves no trace in the state, so these entries have no owner, and every project sees them.
+/// leaves only its id in the state, so these entries have no owner, and every project sees them.
 fn leftovers(state: &State, listed: &[v1::Holding]) -> Vec<v1::Holding> {
-    // The first application or load balancer creates `AppSettings`, so without that resource there can be no
-    // leftover logs or mail.
-    if state.resources_of(Kind::AppSettings).next().is_none() {
+    let had_logs = |subject: &Subject| matches!(subject, Subject::Resource(key) if matches!(key.kind, Kind::App | Kind::LoadBalancer));
+    if !state.tenancy.retired_ids.keys().any(had_logs) {
         return Vec::new();
     }
 

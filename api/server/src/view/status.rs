@@ -17,7 +17,7 @@ use super::{
     access,
     namesakes::{Namesakes, Naming},
     node, overcommit, redundancy, resources, safeguards, services,
-    warnings::{Warnings, own_warnings, warnings},
+    warnings::{Warnings, may_be_off, own_warnings, warnings},
 };
 use crate::{
     health::{self, Facts, NodeFacts},
@@ -193,7 +193,7 @@ fn facts(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen, warn
             Liveness::Down { since, .. } => Some(seen.at.since_ms(*since)),
         },
         answers: seen.answers(node.id),
-        is_drained: node.draining,
+        may_be_off: may_be_off(state, node, seen.at),
     };
 
     let waits =

@@ -29,6 +29,8 @@ const PENDING_MS_MAX: u64 = 30_000;
 const FAILURES_MIN: u32 = 3;
 /// Time within which a reboot is expected to finish. A server with much memory needs many minutes.
 const REBOOTED_WITHIN_MS: u64 = 15 * 60_000;
+/// Time after which a drained server that is still off counts as forgotten. The city's maintenance lasts no longer either.
+const MAINTENANCE_MS_MAX: u64 = 3 * 24 * 3_600_000;
 /// Maximum number of warnings of one kind, beyond which they are summarised.
 pub(super) const WARNINGS_EACH: usize = 20;
 /// Maximum number of objects named in one warning.
@@ -230,7 +232,9 @@ fn service_warnings(state: &State, seen: &Seen, names: Naming<'_>, out: &mut War
 /// Whether a server may be off without cause for alarm, because it was drained or the city is in maintenance. A service
 /// that stops with it has a critical warning of its own.
 pub(super) fn may_be_off(state: &State, node: &Node, now: Timestamp) -> bool {
-    node.draining || state.settings.maintenance_until.is_some_and(|end| now < end)
+    let is_forgotten =
+        matches!(node.liveness, Liveness::Down { since, .. } if now.since_ms(since) > MAINTENANCE_MS_MAX);
+    node.draining && !is_forgotten || state.settings.maintenance_until.is_some_and(|end| now < end)
 }
 
 fn name_of(state: &State, id: NodeId) -> String {
@@ -269,7 +273,7 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
                 let message = texts::scpd_does_not_answer_on(&name, &left);
                 (message, texts::on(&name).colon(&"systemctl restart scpd"))
             }
-            None if node.draining => {
+            None if may_be_off(state, node, seen.at) => {
                 (scp_model::message::node_off_for_maintenance(name).text(), down_remedy(state, node, seen))
             }
             None => (texts::node_down(&name), down_remedy(state, node, seen)),
@@ -286,7 +290,7 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
 /// once it has been down for longer than a reboot takes, together with the data that would be lost.
 fn down_remedy(state: &State, node: &Node, seen: &Seen) -> Text {
     let name = &node.profile.name;
-    let check = if node.draining {
+    let check = if may_be_off(state, node, seen.at) {
         scp_model::message::start_drained_node(name).text()
     } else {
         texts::check_power_cables_start_rejoins(&name)

@@ -67,8 +67,8 @@ pub struct NodeFacts {
     pub down_ms: Option<u64>,
     /// Whether this node responds to the node that serves the request.
     pub answers: bool,
-    /// Whether an administrator has drained the node, so that it may be switched off.
-    pub is_drained: bool,
+    /// Whether the node may be switched off, because it is drained or the city is in maintenance.
+    pub may_be_off: bool,
 }
 
 impl NodeFacts {
@@ -96,7 +96,7 @@ impl Facts {
     }
 
     fn down(&self) -> impl Iterator<Item = &NodeFacts> {
-        self.nodes.iter().filter(|node| !node.is_up() && !node.is_drained)
+        self.nodes.iter().filter(|node| !node.is_up() && !node.may_be_off)
     }
 
     fn is_degraded(&self) -> bool {
@@ -152,9 +152,9 @@ pub fn sentence(facts: &Facts) -> String {
     }
 }
 
-/// Names the drained nodes that are off, in a sentence that is followed by a space.
+/// Names the nodes that are off for maintenance, in a sentence that is followed by a space.
 fn maintenance(facts: &Facts) -> String {
-    let off = facts.nodes.iter().filter(|node| node.is_drained && !node.is_up());
+    let off = facts.nodes.iter().filter(|node| node.may_be_off && !node.is_up());
     let names: Vec<&str> = off.map(|node| node.name.as_str()).collect();
     let verb = match names.len() {
         0 => return String::new(),
@@ -259,7 +259,7 @@ mod tests {
             voter: !kind.eq_ignore_ascii_case(&'l'),
             down_ms: kind.is_ascii_uppercase().then_some(12_000),
             answers: kind != 'x',
-            is_drained: kind.eq_ignore_ascii_case(&'d'),
+            may_be_off: kind.eq_ignore_ascii_case(&'d'),
         });
         Facts { nodes: nodes.collect(), has_leader: true, names_shown: true, ..Facts::default() }
     }

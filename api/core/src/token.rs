@@ -92,10 +92,12 @@ impl Claims {
         self.id.get_version() == Some(Version::Custom)
     }
 
-    /// Whether the token's login used the user's current second factor, which holds if the token was issued
-    /// after that factor was enabled.
-    pub(crate) fn has_second_factor(&self, user: &User) -> bool {
-        user.totp.is_some() && self.issued_at > user.second_factor.enabled_at
+    /// When the token's login proved the user's current second factor: at its start if the factor existed then, or by enabling it.
+    pub(crate) fn second_factor_at(&self, user: &User) -> Option<Timestamp> {
+        let factor = &user.second_factor;
+        let has_enabled = factor.enabled_in.is_some_and(|session| session.0 == self.id);
+        let is_proved = user.totp.is_some() && (has_enabled || self.issued_at > factor.enabled_at);
+        is_proved.then_some(self.issued_at.max(factor.enabled_at))
     }
 
     fn payload(&self, purpose: Purpose) -> [u8; PAYLOAD_BYTES] {
@@ -278,7 +280,7 @@ impl Unverified {
     /// The permissions of the token's user, within the token's scope.
     pub fn identity(&self, user: &User, state: &State, now: Timestamp) -> Result<Identity, TokenError> {
         let is_login = self.scoped.is_none_or(|scoped| scoped.api_token.is_none());
-        if state.requires_totp_of(user) && is_login && !self.claims.has_second_factor(user) {
+        if state.requires_totp_of(user) && is_login && self.claims.second_factor_at(user).is_none() {
             return Err(if user.totp.is_some() { TokenError::WithoutCode } else { TokenError::NotEnrolled });
         }
         self.scoped.map_or_else(|| Ok(Identity::of(user, None)), |scoped| scoped.identity(user, state, now))

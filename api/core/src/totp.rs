@@ -223,8 +223,9 @@ impl Call {
     pub fn has_fresh_proof(&self) -> Result<(), Problem> {
         let user = self.identity.user().and_then(|id| self.state.tenancy.users.get(&id));
         let (Some(user), Some(Credential::Access(token))) = (user, self.proof.token()) else { return Ok(()) };
-        let is_recent = self.cluster().now().since_ms(token.claims.issued_at) <= FRESH_MS;
-        let is_fresh = is_recent && token.claims.has_second_factor(user) && !token.claims.is_provisional();
+        let proved_at = token.claims.second_factor_at(user);
+        let is_recent = proved_at.is_some_and(|at| self.cluster().now().since_ms(at) <= FRESH_MS);
+        let is_fresh = is_recent && !token.claims.is_provisional();
         if is_fresh || user.totp.is_none() {
             return Ok(());
         }

@@ -123,8 +123,24 @@ async fn a_code_and_a_recovery_code_work_once_in_the_whole_city() {
 }
 
 #[tokio::test]
+async fn only_the_login_that_has_enabled_the_second_factor_counts_as_having_used_it() {
+    let city = FakeCity::new().await;
+    let other = city.login("member", PASSWORD).await.ok();
+    city.cluster.advance_ms(11 * 60_000);
+
+    let secret = "GEZDGNBVGY3TQOJQGEZDGNBVGY3TQOJQ";
+    let enable = json!({ "secret": secret, "code": code(&city, secret), "password": PASSWORD });
+    city.put("member", ROUTE, enable).await.ok();
+    city.post("member", "/v1/api-tokens", json!({ "name": "ci" })).await.ok();
+
+    let by_other = with_token(&city, &other, Method::POST, "/v1/api-tokens").json(json!({ "name": "late" }));
+    by_other.send().await.problem("fresh_login_required");
+}
+
+#[tokio::test]
 async fn a_change_of_the_second_factor_needs_a_recent_login_with_it() {
     let (city, secret) = enrolled().await;
+    city.cluster.advance_ms(11 * 60_000);
     city.delete("member", ROUTE).await.problem("fresh_login_required");
 
     let login = log_in(&city, "/v1/tokens", PASSWORD, Some(&code(&city, &secret))).await.ok();

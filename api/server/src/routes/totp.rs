@@ -6,10 +6,11 @@ use axum::extract::Path;
 use scp_api_core::{
     authorize::{Action, Scope},
     call::{Answer, Call},
+    credential::Credential,
     invalid::{Invalid, valid},
     totp,
 };
-use scp_model::{Command, Digest, Subject, command::SetTotp, tenancy::User};
+use scp_model::{Command, Digest, Level, Subject, command::SetTotp, tenancy::User};
 
 use super::{
     access::check_password_of,
@@ -72,8 +73,15 @@ pub(crate) async fn enable_totp(
     let codes = totp::new_recovery_codes();
 
     let recovery_codes: BTreeSet<Digest> = codes.iter().map(|code| totp::recovery_hash(code)).collect();
-    let set =
-        SetTotp { user: user.id, secret: Some(valid(secret)), recovery_codes: recovery_codes.clone(), step };
+    let login = call.proof.token().and_then(Credential::session).filter(|login| login.user == user.id);
+    let session = if call.state.level >= Level::FIFTH { login.map(|login| login.session) } else { None };
+    let set = SetTotp {
+        user: user.id,
+        secret: Some(valid(secret)),
+        recovery_codes: recovery_codes.clone(),
+        step,
+        session,
+    };
     call.commit(Command::SetTotp(set)).await?;
 
     let user = call.made(call.state.tenancy.users.get(&user.id))?;

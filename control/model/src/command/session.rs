@@ -27,12 +27,15 @@ pub struct SetTotp {
     /// The TOTP time step of the code with which the user confirmed the secret.
     #[serde(default, with = "Since::<4>")]
     pub step: u64,
+    /// The login in which the user confirmed the secret.
+    #[serde(default, with = "Since::<5>")]
+    pub session: Option<SessionId>,
 }
 
 impl SetTotp {
     /// Builds the command without recovery codes, which cities below format level 4 cannot store.
     pub fn plain(user: UserId, secret: Option<TotpSecret>) -> Self {
-        Self { user, secret, recovery_codes: BTreeSet::new(), step: 0 }
+        Self { user, secret, recovery_codes: BTreeSet::new(), step: 0, session: None }
     }
 }
 

@@ -238,6 +238,9 @@ pub struct SecondFactor {
     /// Number of wrong codes since the last correct one, counted across all nodes.
     pub wrong_codes: u32,
     pub last_wrong_at: Timestamp,
+    /// The login that enabled the secret. It gave the password and a code at `enabled_at`.
+    #[serde(default, with = "Since::<5>")]
+    pub enabled_in: Option<SessionId>,
 }
 
 impl SecondFactor {

@@ -60,7 +60,13 @@ impl Effect for SetTotp {
         let recovery_codes = self.recovery_codes.clone();
         user.totp.clone_from(&self.secret);
         user.second_factor = if self.secret.is_some() && is_recorded {
-            SecondFactor { enabled_at, last_step, recovery_codes, ..SecondFactor::default() }
+            SecondFactor {
+                enabled_at,
+                last_step,
+                recovery_codes,
+                enabled_in: self.session,
+                ..SecondFactor::default()
+            }
         } else {
             SecondFactor::default()
         };

@@ -49,6 +49,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             secret: line.number("bytes").map(|count| TotpSecret((0..count).map(|_| 7).collect())),
             recovery_codes: (0..line.number("recovery-codes").unwrap_or(0)).map(recovery_code).collect(),
             step: line.number("step").unwrap_or(0),
+            session: None,
         }),
         "use-code" => Command::UseSecondFactor(UseSecondFactor {
             user: UserId::from_u128(world.number("user", line.subject(0))),

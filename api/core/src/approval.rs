@@ -73,6 +73,6 @@ impl Call {
         }
 
         let (number, approval) = self.made(state.approval_for(actor, &need, time))?;
-        Ok(view::approval(&state, number, approval, time))
+        Ok(view::approval(&state, actor, number, approval, time))
     }
 }

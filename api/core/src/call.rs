@@ -335,6 +335,11 @@ impl Call {
         Self { read: tag, ..self }
     }
 
+    /// Makes a change that was completed from the present values conditional, so that it cannot undo a concurrent change.
+    pub fn expect_unchanged(&mut self, subject: Subject) {
+        self.read = self.read.or_else(|| self.state.tag(subject));
+    }
+
     /// Calls a route in this process on behalf of this request's caller. Returns the successful response,
     /// with the body unread.
     pub async fn send(self, routes: &Router, method: Method, target: &str, json: Bytes) -> Answer {
@@ -514,6 +519,11 @@ impl Call {
     /// Builds the response for one modifiable object, with its `ETag`.
     pub fn one(&self, subject: Subject, body: &impl Serialize) -> Answer {
         self.ok(body).map(|answer| tag::put(&self.state, subject, answer))
+    }
+
+    /// Builds the response for settings that the subject's `ETag` covers only from level 5 on.
+    pub fn settings_of(&self, subject: Subject, body: &impl Serialize) -> Answer {
+        if self.state.level >= Level::FIFTH { self.one(subject, body) } else { self.ok(body) }
     }
 
     pub fn created_one(&self, subject: Subject, body: &impl Serialize) -> Answer {

@@ -40,7 +40,12 @@ pub(crate) struct Audience {
 pub async fn seen_here(cluster: &dyn Cluster, recency: Recency) -> Result<v1::Status, ClusterError> {
     let Snapshot { state, age_ms } = cluster.read(Consistency::Stale).await?;
     let audience = Audience { projects: None, names: Names::Told, recency };
-    Ok(status(cluster, &state, Reading::Old { age_ms }, audience).await)
+    let mut status = status(cluster, &state, Reading::Old { age_ms }, audience).await;
+
+    status.warnings.extend(view::approvals::waiting_requests(&state, |approval| {
+        !state.awaited_approvers(approval, cluster.now()).is_empty()
+    }));
+    Ok(status)
 }
 
 pub(crate) async fn status(

@@ -101,7 +101,7 @@ fn add_parameter(operation: &mut Value, parameter: Value) {
 /// Whether a route addresses a single modifiable object, which has an `ETag`.
 fn is_tagged(path: &str) -> bool {
     let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
-    let has_none = ["backup-targets", "directories", "join-tokens", "legal-bases", "operations", "uploads"];
+    let has_none = ["join-tokens", "legal-bases", "operations", "uploads"];
     matches!(parts[..], ["v1", kind, one] if one.starts_with('{') && !has_none.contains(&kind))
 }
 

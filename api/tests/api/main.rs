@@ -2,6 +2,7 @@
 
 mod access;
 mod annotations;
+mod approvals;
 mod apps;
 mod ask;
 mod assets;
@@ -27,6 +28,7 @@ mod guide;
 mod history;
 mod idempotency;
 mod labels;
+mod maintenance;
 mod openapi;
 mod openstack;
 mod openstack_compute;
@@ -59,5 +61,6 @@ mod totp;
 mod trash;
 mod two_people;
 mod uploads;
+mod versions;
 mod vm_import;
 mod wire;

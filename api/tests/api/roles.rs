@@ -88,7 +88,7 @@ fn writes() -> Vec<(Method, &'static str, Value, &'static [&'static str])> {
             &["admin"],
         ),
         (Method::PUT, "/v1/users/nobody/grants/default", json!({ "role": "reader" }), &["admin", "manager"]),
-        (Method::DELETE, "/v1/users/nobody/grants/default", json!({}), &["admin", "manager"]),
+        (Method::DELETE, "/v1/users/reader/grants/default", json!({}), &["admin", "manager"]),
         (Method::POST, "/v1/flavors", json!({ "name": "x", "resources": size }), &["admin", "operator"]),
         (Method::POST, "/v1/vms/web/stop", json!({}), &["admin", "manager", "member"]),
         (Method::POST, "/v1/vms/web/start", json!({}), &["admin", "manager", "member"]),

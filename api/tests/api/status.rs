@@ -407,7 +407,7 @@ async fn the_word_for_programs_and_the_sentence_for_people_say_the_same() {
 }
 
 #[tokio::test]
-async fn what_the_city_promises_beyond_what_it_has_is_set_as_a_whole_and_shown_with_the_capacity() {
+async fn what_the_city_promises_beyond_what_it_has_is_set_and_shown_with_the_capacity() {
     let city = FakeCity::new().await;
     let before = city.get("operator", "/v1/overcommit").await.ok();
     assert_eq!(before, json!({ "vcpus_percent": 400, "memory_percent": 100, "disk_percent": 100 }));
@@ -426,7 +426,6 @@ async fn what_the_city_promises_beyond_what_it_has_is_set_as_a_whole_and_shown_w
     let all = ["vcpus_percent", "memory_percent", "disk_percent"];
     assert_eq!(city.put("admin", "/v1/overcommit", absurd).await.invalid(), all);
 
-    city.put("admin", "/v1/overcommit", json!({ "vcpus_percent": 200 })).await.problem("invalid");
     assert_eq!(city.get("operator", "/v1/overcommit").await.ok(), ratios, "nothing was changed");
 }
 

@@ -1,6 +1,6 @@
 //! Tags (ETags): an object's version as one number, so that an update can name the version that it read.
 
-use scp_model::{Subject, tenancy::User};
+use scp_model::{Level, Subject, tenancy::User};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
@@ -20,7 +20,38 @@ impl State {
                 &annotations.attributes,
             ))
         });
-        Some(self.tag_without_annotations(subject)? ^ written.unwrap_or_default())
+        Some(
+            self.tag_without_annotations(subject)?
+                ^ written.unwrap_or_default()
+                ^ self.tag_of_settings(subject),
+        )
+    }
+
+    /// Covers the settings that the ETags of release 0.4 omit.
+    fn tag_of_settings(&self, subject: Subject) -> u64 {
+        if self.level < Level::FIFTH {
+            return 0;
+        }
+
+        match subject {
+            Subject::City => {
+                let own = self
+                    .city
+                    .as_ref()
+                    .map(|city| (city.requires_join_approval, city.tunnel_encryption, &city.region));
+                let directories: Vec<_> =
+                    self.providers().map(|(name, provider)| (name, provider.version)).collect();
+                let targets = self.backups.targets.iter().map(|(name, target)| {
+                    (name, &target.access.location, &target.access.credentials, &target.settings)
+                });
+                let legal_bases: Vec<_> = self.residency.legal_bases.iter().collect();
+                let approvers = self.tenancy.approvers.get(&None);
+                let targets: Vec<_> = targets.collect();
+                number(&(own, directories, targets, legal_bases, &self.residency.controller, approvers))
+            }
+            Subject::Project(id) => self.tenancy.approvers.get(&Some(id)).map_or(0, number),
+            _ => 0,
+        }
     }
 
     fn tag_without_annotations(&self, subject: Subject) -> Option<u64> {

@@ -13,8 +13,9 @@
 //!
 //! # Caveats
 //! A notice arrives twice if its sender dies between sending and recording it, or before quorum returns. During a network
-//! partition, each side reports that it is isolated.
+//! partition, each side reports that it is isolated. The mail to an approver is recorded only locally, so a new leader repeats it.
 
+mod address;
 mod desk;
 mod hook;
 pub mod link;
@@ -37,7 +38,7 @@ use scp_model::{
     backoff::Backoff,
     command::ChangeResource,
     health::alert::{Alert, Told},
-    resource::{Resource, Spec},
+    resource::Spec,
 };
 use scp_raft::Role;
 use scp_state::State;
@@ -47,6 +48,7 @@ use tokio::{
 };
 
 use self::{
+    address::{Address, Audience},
     post::{Post, Recipient},
     queue::{Batch, Changes, Queue, Records, apply},
 };
@@ -152,11 +154,10 @@ impl Alerts {
 
     async fn round(&self, memory: &mut Memory, tries: &mut JoinSet<Tried>) {
         let state = self.proposer.published.state();
-        let alerts: Vec<(&Resource, &Alert)> =
-            state.each::<Alert>().filter(|(resource, _)| !state.is_alert_paused(resource)).collect();
-        memory.keep_only(&alerts);
+        let addresses = address::all(&state, self.cluster.now());
+        memory.keep_only(&addresses);
         self.report_undelivered(memory);
-        if alerts.is_empty() || state.backups.lineage.is_rehearsal {
+        if addresses.is_empty() || state.backups.lineage.is_rehearsal {
             return;
         }
 
@@ -164,10 +165,9 @@ impl Alerts {
         if is_current {
             self.note_in_state(&state, memory).await;
         }
-        let leads = self.proposer.raft.status().borrow().role == Role::Leader;
         // The leader sends the alerts, so a follower can skip collecting the status of all nodes. And while the city shuts
         // down, its services stop on purpose.
-        if is_current && !leads || self.power.is_of_city() {
+        if is_current && !self.leads() || self.power.is_of_city() {
             memory.rest();
             return;
         }
@@ -178,8 +178,8 @@ impl Alerts {
         let Ok(status) = (self.status)(&*self.cluster, recency).await else { return };
 
         let mut console = None;
-        for (resource, alert) in alerts {
-            let batches = self.due(memory, &state, &status, resource, alert);
+        for address in &addresses {
+            let batches = self.due(memory, &state, &status, address);
             if batches.is_empty() {
                 continue;
             }
@@ -190,26 +190,25 @@ impl Alerts {
             };
             let notices =
                 batches.into_iter().map(|batch| (desk::notice(&status, &batch, &link), batch.changes));
-            let to = Recipient::new(alert, resource.project, state.clone(), &self.proposer.keyring());
-            memory.busy.insert(resource.id);
-            tries.spawn(send_all(self.post.clone(), resource.id, to, notices.collect()));
+            let to =
+                Recipient::new(&address.alert, address.project(), state.clone(), &self.proposer.keyring());
+            memory.busy.insert(address.id);
+            tries.spawn(send_all(self.post.clone(), address.id, to, notices.collect()));
         }
     }
 
     /// Shows the status to an address's queue, and returns what this node is to send there now.
-    fn due(
-        &self,
-        memory: &mut Memory,
-        state: &State,
-        status: &Status,
-        resource: &Resource,
-        alert: &Alert,
-    ) -> Vec<Batch> {
-        let may_send = desk::is_speaker(status) && !memory.is_paused(resource.id);
-        let mut told = memory.told(resource.id, alert);
-        let situation = desk::situation(status, resource.project);
+    fn due(&self, memory: &mut Memory, state: &State, status: &Status, address: &Address) -> Vec<Batch> {
+        let may_send = desk::is_speaker(status) && !memory.is_paused(address.id);
+        let mut told = memory.told(address.id, &address.alert);
+        if let Audience::Approver(awaited) = &address.audience {
+            // A warning without a record has no end to send.
+            told.retain(|id, _| awaited.contains(id));
+        }
+
+        let situation = address.situation(status);
         let queue =
-            memory.queues.entry(resource.id).or_insert_with(|| Queue::new(self.after_s.saturating_mul(1000)));
+            memory.queues.entry(address.id).or_insert_with(|| Queue::new(self.after_s.saturating_mul(1000)));
         queue.observe(&situation, &told, self.cluster.now());
         if !may_send {
             return Vec::new();
@@ -221,7 +220,7 @@ impl Alerts {
         let mut batches = queue.due(&situation, &told);
         batches.truncate(NOTICES_MAX);
         if !eased.is_empty() {
-            memory.sent.entry(resource.id).or_default().extend(eased);
+            memory.sent.entry(address.id).or_default().extend(eased);
         }
 
         // Until the upgrade is finished, the state cannot store which warnings belong together, so each has its own end.
@@ -288,9 +287,21 @@ impl Alerts {
         codec::decode(FILE_VERSION, &bytes, FILE_BYTES_MAX).unwrap_or_default()
     }
 
+    fn leads(&self) -> bool {
+        self.proposer.raft.status().borrow().role == Role::Leader
+    }
+
+    /// Reports the addresses that have refused a notice. The leader adds those that it could not mail, before an outage needs them.
     fn report_undelivered(&self, memory: &Memory) {
-        let refusals = memory.refuses.iter().map(|(id, refuses)| (*id, refuses.why.clone()));
-        self.contacts.undelivered(refusals.collect());
+        let mut undelivered = BTreeMap::new();
+        if self.leads() {
+            let state = self.proposer.published.state();
+            let stranded = state.each::<Alert>().filter(|(_, alert)| self.post.cannot_mail(&state, alert));
+            undelivered.extend(stranded.map(|(resource, _)| (resource.id, post::NO_RELAY.to_owned())));
+        }
+
+        undelivered.extend(memory.refuses.iter().map(|(id, refuses)| (*id, refuses.why.clone())));
+        self.contacts.undelivered(undelivered);
     }
 }
 
@@ -346,8 +357,8 @@ impl Memory {
         self.busy.contains(&id) || self.refuses.get(&id).is_some_and(|refusal| Instant::now() < refusal.until)
     }
 
-    fn keep_only(&mut self, alerts: &[(&Resource, &Alert)]) {
-        let is_there = |id: &ResourceId| alerts.iter().any(|(alert, _)| alert.id == *id);
+    fn keep_only(&mut self, addresses: &[Address]) {
+        let is_there = |id: &ResourceId| addresses.iter().any(|address| address.id == *id);
         self.sent.retain(|id, _| is_there(id));
         self.queues.retain(|id, _| is_there(id));
         self.refuses.retain(|id, _| is_there(id));

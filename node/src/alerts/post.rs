@@ -29,6 +29,9 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(25);
 /// Maximum number of bytes quoted from the error output of `sendmail`.
 const COMPLAINT_BYTES_MAX: usize = 1 << 10;
 
+/// Why an address gets nothing, if [`Post::cannot_mail`].
+pub(super) const NO_RELAY: &str = "the city has no mail relay, and the sending server has no sendmail";
+
 /// Sends notices from this server, by mail or webhook.
 #[derive(Debug, Clone)]
 pub struct Post {
@@ -56,6 +59,13 @@ impl Recipient {
 impl Post {
     pub fn new(sendmail: PathBuf) -> Self {
         Self { sendmail }
+    }
+
+    /// Whether an alert is a mail address for which there is neither a relay nor a `sendmail` on this server.
+    pub(super) fn cannot_mail(&self, state: &State, alert: &Alert) -> bool {
+        let has_relay = alert.relay.is_some() || state.app_settings().mail.is_some();
+        let is_mail = matches!(alert::read(&alert.address), Ok(Destination::Mail(_)));
+        is_mail && !has_relay && !self.sendmail.exists()
     }
 
     /// Sends a notice and waits until it is accepted, or returns why it was not.
@@ -243,6 +253,19 @@ mod tests {
         let notice = test_notice("agueda".into(), "n1".into(), String::new(), Timestamp(0));
         let message = mail(None, "ops@town.example", &notice).unwrap();
         assert_eq!(post.by_sendmail("ops@town.example", message).await, Err(timed_out()));
+    }
+
+    #[test]
+    fn a_mail_address_needs_a_relay_or_sendmail() {
+        let state = State::default();
+        let mail = Alert::new("mailto:ops@town.example".into());
+        let without_sendmail = Post::new("/nonexistent/sendmail".into());
+        assert!(without_sendmail.cannot_mail(&state, &mail));
+        assert!(!Post::new("/bin/sh".into()).cannot_mail(&state, &mail));
+
+        let relayed = Alert { relay: Some("smtp://mail.town.example".into()), ..mail };
+        assert!(!without_sendmail.cannot_mail(&state, &relayed));
+        assert!(!without_sendmail.cannot_mail(&state, &Alert::new("https://hook.example/town".into())));
     }
 
     #[test]

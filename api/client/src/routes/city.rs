@@ -49,9 +49,9 @@ routes! {
     /// The ratios by which the city may allocate more to VMs than it has.
     show_overcommit(): get "/v1/overcommit" => 200: Overcommit, fn get_overcommit();
 
-    /// Set all three ratios. Placed VMs stay, even if a node is then over its capacity. Such a node accepts no
+    /// Set the given ratios. Placed VMs stay, even if a node is then over its capacity. Such a node accepts no
     /// further VMs until it has capacity again.
-    set_overcommit(): put "/v1/overcommit", body: Overcommit => 200: Overcommit, fn set_overcommit(&body);
+    set_overcommit(): put "/v1/overcommit", body: OvercommitSet => 200: Overcommit, fn set_overcommit(&body);
 
     /// The city's settings for failover, background work, maintenance, updates and logins.
     show_city_settings(): get "/v1/settings" => 200: CitySettings, fn settings();

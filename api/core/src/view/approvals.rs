@@ -1,7 +1,10 @@
 //! API views of the two-person rule and of its requests.
 
 use scp_client::v1::{self, ApprovalStatus};
-use scp_model::{ProjectId, Subject, Timestamp, UserId, compliance::approval::Approval};
+use scp_model::{
+    Actor, ProjectId, Subject, Timestamp, UserId,
+    compliance::approval::{Approval, Guarded},
+};
 use scp_state::State;
 
 use super::project_reference;
@@ -25,7 +28,21 @@ pub fn rule(state: &State, project: Option<ProjectId>) -> v1::TwoPersonRule {
     v1::TwoPersonRule { enabled: rule.is_some(), project, approvers }
 }
 
-pub fn approval(state: &State, number: u64, approval: &Approval, now: Timestamp) -> v1::Approval {
+/// Whether a request waits for this caller. Only a login can approve.
+pub fn awaits(state: &State, caller: Actor, approval: &Approval, now: Timestamp) -> bool {
+    matches!(caller, Actor::User(user, _) if state.awaited_approvers(approval, now).contains(&user))
+}
+
+pub fn approval(
+    state: &State,
+    caller: Actor,
+    number: u64,
+    approval: &Approval,
+    now: Timestamp,
+) -> v1::Approval {
+    let is_own = approval.requester == scp_state::approvals::requester(caller);
+    let can_close = state.can_close(caller, approval, now);
+
     v1::Approval {
         number,
         status: match (approval.is_emergency, approval.is_valid(now)) {
@@ -43,5 +60,9 @@ pub fn approval(state: &State, number: u64, approval: &Approval, now: Timestamp)
         agreed: approval.agreed.iter().map(|id| user(state, *id).name).collect(),
         valid_from: approval.valid_from.map(Into::into),
         expires_at: approval.expires_at.into(),
+        may_approve: awaits(state, caller, approval, now),
+        may_reject: can_close && !is_own,
+        may_withdraw: can_close && is_own,
+        must_repeat: approval.need.action != Guarded::Access,
     }
 }

@@ -9,13 +9,14 @@ use scp_api_core::{
     view::approvals as view,
 };
 use scp_model::{
-    Command, ProjectId, Text,
+    Command, ProjectId, Subject, Text,
     command::{DecideApproval, OpenEmergencyAccess, RequestApproval, SetTwoPersonRule},
     compliance::approval::{APPROVERS_MAX, Approval},
 };
 use uuid::Uuid;
 
 use crate::{
+    Code,
     body::{Body, Params},
     texts,
     v1::{self, Problem},
@@ -46,7 +47,7 @@ fn find_approval<'a>(call: &'a Call, text: &str) -> Result<(u64, &'a Approval), 
 
 fn show_approval(call: &Call, found: Option<(u64, &Approval)>) -> Answer {
     let (number, approval) = call.made(found)?;
-    call.ok(&view::approval(&call.state, number, approval, call.time()))
+    call.ok(&view::approval(&call.state, call.actor(), number, approval, call.time()))
 }
 
 fn project_of(call: &Call, query: &v1::OneQuery) -> Result<Option<ProjectId>, Problem> {
@@ -59,10 +60,19 @@ fn project_of(call: &Call, query: &v1::OneQuery) -> Result<Option<ProjectId>, Pr
     Ok(Some(call.find_project(text)?.id))
 }
 
+fn show_rule(call: &Call, project: Option<ProjectId>) -> Answer {
+    call.settings_of(project.map_or(Subject::City, Subject::Project), &view::rule(&call.state, project))
+}
+
+/// Whether the city's rule applies to a project that has none of its own.
+fn is_under_city_rule(call: &Call, project: Option<ProjectId>) -> bool {
+    call.state.two_person_rule(project).is_some_and(|(owner, _)| owner != project)
+}
+
 pub(crate) async fn show_two_person_rule(call: Call, Params(query): Params<v1::OneQuery>) -> Answer {
     let project = project_of(&call, &query)?;
     call.may(Action::EventRead, project.map_or(Scope::City, Scope::Project))?;
-    call.ok(&view::rule(&call.state, project))
+    show_rule(&call, project)
 }
 
 pub(crate) async fn set_two_person_rule(
@@ -88,14 +98,19 @@ pub(crate) async fn set_two_person_rule(
         return Err(invalid("are at least two different users".into()));
     }
 
+    if approvers.is_empty() && is_under_city_rule(&call, project) && call.repeated().is_none() {
+        return Err(Problem::new(Code::WrongState, texts::project_under_city_rule())
+            .remedy(texts::administrator_switches_city_rule_off().colon(&"scpctl approval rule --off")));
+    }
+
     call.commit(Command::SetTwoPersonRule(SetTwoPersonRule { project, approvers })).await?;
-    call.ok(&view::rule(&call.state, project))
+    show_rule(&call, project)
 }
 
 pub(crate) async fn list_approvals(call: Call) -> Answer {
     let visible = call.state.tenancy.approvals.iter().filter(|(_, approval)| sees_approval(&call, approval));
     let items = visible
-        .map(|(number, approval)| view::approval(&call.state, *number, approval, call.time()))
+        .map(|(number, approval)| view::approval(&call.state, call.actor(), *number, approval, call.time()))
         .collect();
     call.ok(&v1::List { items, next_page_token: None })
 }

@@ -5,7 +5,7 @@ use scp_api_core::{
     call::{Answer, Call},
 };
 use scp_model::{
-    Command,
+    Command, Subject,
     command::{ApproveJoin, SetJoinApproval},
     tenancy::JoinToken,
 };
@@ -20,7 +20,7 @@ use crate::{
 
 fn setting(call: &Call) -> Answer {
     let required = call.state.city.as_ref().and_then(|city| city.requires_join_approval);
-    call.ok(&v1::JoinApproval { required: required.unwrap_or(false) })
+    call.settings_of(Subject::City, &v1::JoinApproval { required: required.unwrap_or(false) })
 }
 
 pub(crate) async fn show_join_approval(call: Call) -> Answer {

@@ -14,9 +14,16 @@ pub(crate) async fn show_overcommit(call: Call) -> Answer {
     call.one(Subject::City, &view::overcommit(call.state.overcommit))
 }
 
-pub(crate) async fn set_overcommit(mut call: Call, Body(body): Body<v1::Overcommit>) -> Answer {
+pub(crate) async fn set_overcommit(mut call: Call, Body(body): Body<v1::OvercommitSet>) -> Answer {
     call.may(Action::OvercommitManage, Scope::City)?;
-    let v1::Overcommit { vcpus_percent, memory_percent, disk_percent } = body;
+    if [body.vcpus_percent, body.memory_percent, body.disk_percent].contains(&None) {
+        call.expect_unchanged(Subject::City);
+    }
+
+    let before = call.state.overcommit;
+    let vcpus_percent = body.vcpus_percent.unwrap_or(before.vcpus_percent);
+    let memory_percent = body.memory_percent.unwrap_or(before.memory_percent);
+    let disk_percent = body.disk_percent.unwrap_or(before.disk_percent);
     let overcommit = units::Overcommit { vcpus_percent, memory_percent, disk_percent };
 
     let range = units::Overcommit::PERCENT_RANGE;

@@ -9,7 +9,7 @@ use scp_api_core::{
     view,
 };
 use scp_model::{
-    Command, Level, Name, Text, control_character,
+    Command, Level, Name, Subject, Text, control_character,
     encryption::secret,
     tenancy::{
         CityRole, ProjectRole,
@@ -96,7 +96,7 @@ fn directory_view(state: &State, name: &Name, provider: &Provider) -> v1::LoginD
 
 fn respond(call: &Call, name: &str) -> Answer {
     let (name, provider) = find(&call.state, name)?;
-    call.ok(&directory_view(&call.state, name, provider))
+    call.settings_of(Subject::City, &directory_view(&call.state, name, provider))
 }
 
 pub(crate) async fn list_login_directories(call: Call) -> Answer {

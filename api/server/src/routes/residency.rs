@@ -33,7 +33,10 @@ const NOT_LISTED: [&str; 2] =
 
 fn respond_with_rules(call: &Call, project: &Project) -> Answer {
     let shows_data = call.allowed(Action::WhereRead, Scope::Project(project.id));
-    call.ok(&view::project_data(&call.state, project, call.cluster().now(), shows_data))
+    call.one(
+        Subject::Project(project.id),
+        &view::project_data(&call.state, project, call.cluster().now(), shows_data),
+    )
 }
 
 pub(crate) async fn show_data_rules(call: Call, Path(project): Path<String>) -> Answer {
@@ -48,9 +51,15 @@ pub(crate) async fn set_data_rules(
     let project = call.find_project(&project)?.id;
     call.may(Action::ProjectManage, Scope::City)?;
 
+    let residency = call.state.residency.projects.get(&project).cloned().unwrap_or_default();
+    let latest = residency.next.unwrap_or(residency.rules);
+    if body.classes.is_none() || body.policy.is_none() {
+        call.expect_unchanged(Subject::Project(project));
+    }
+
     let mut invalid = Invalid::default();
-    let classes = invalid.take("classes", parse_all(&body.classes));
-    let clauses = invalid.take("policy", parse_all(&body.policy));
+    let classes = invalid.take("classes", body.classes.as_deref().map_or(Ok(latest.classes), parse_all));
+    let clauses = invalid.take("policy", body.policy.as_deref().map_or(Ok(latest.policy.clauses), parse_all));
     invalid.finish()?;
     let rules = DataRules { classes: valid(classes), policy: Policy { clauses: valid(clauses) } };
     if let Some(meant) = view::countries_in(&rules).find_map(|country| call.state.misnomer(country)) {
@@ -138,7 +147,7 @@ pub(crate) async fn list_legal_bases(call: Call) -> Answer {
         .chain(state.residency.legal_bases.keys().copied());
     let countries: std::collections::BTreeSet<Country> = countries.collect();
     let items = countries.into_iter().map(|country| view::legal_basis(state, country)).collect();
-    call.ok(&v1::List { items, next_page_token: None })
+    call.settings_of(Subject::City, &v1::List { items, next_page_token: None })
 }
 
 pub(crate) async fn set_legal_basis(
@@ -160,7 +169,7 @@ pub(crate) async fn set_legal_basis(
     }
 
     call.commit(Command::SetLegalBasis(SetLegalBasis { country, basis: valid(basis) })).await?;
-    call.ok(&view::legal_basis(&call.state, country))
+    call.settings_of(Subject::City, &view::legal_basis(&call.state, country))
 }
 
 pub(crate) async fn show_where(call: Call, Params(query): Params<v1::WhereQuery>) -> Answer {
@@ -182,7 +191,7 @@ pub(crate) async fn confirm_erasure(mut call: Call, Body(body): Body<v1::Erasure
 
 pub(crate) async fn show_controller(call: Call) -> Answer {
     call.may(Action::StatusRead, Scope::City)?;
-    call.ok(&v1::Controller { controller: call.state.residency.controller.clone() })
+    call.settings_of(Subject::City, &v1::Controller { controller: call.state.residency.controller.clone() })
 }
 
 pub(crate) async fn set_controller(mut call: Call, Body(body): Body<v1::Controller>) -> Answer {
@@ -190,7 +199,7 @@ pub(crate) async fn set_controller(mut call: Call, Body(body): Body<v1::Controll
     let controller = super::resource::treaty::controller(body.controller.as_deref().unwrap_or_default());
     let controller = controller.map_err(|why| Problem::invalid_field("controller", why))?;
     call.commit(Command::SetController(SetController { controller })).await?;
-    call.ok(&v1::Controller { controller: call.state.residency.controller.clone() })
+    call.settings_of(Subject::City, &v1::Controller { controller: call.state.residency.controller.clone() })
 }
 
 /// Finds the servers that currently have queued mail. Also returns descriptions of the data that the list of

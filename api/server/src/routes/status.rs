@@ -8,7 +8,7 @@ use scp_api_core::{
     authorize::{Action, Scope},
     call::{Answer, Call, consistency},
     shared::Server,
-    view::Names,
+    view::{Names, approvals::awaits},
 };
 use scp_backend::{Consistency, probe::Recency};
 
@@ -48,6 +48,9 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     let audience = Audience { projects, names: call.names(), recency: Recency::Seconds };
     let mut status = status(call.cluster(), &call.state, reading, audience).await;
     status.warnings.extend(any_logins(&call));
+    status.warnings.extend(view::approvals::waiting_requests(&call.state, |approval| {
+        awaits(&call.state, call.actor(), approval, call.time())
+    }));
 
     if !nodes_shown {
         status.nodes.clear();

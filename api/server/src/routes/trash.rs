@@ -267,7 +267,7 @@ pub(crate) async fn purge_trash_entry(
 
 fn respond_with_settings(call: &Call, project: ProjectId) -> Answer {
     let retention_s = call.state.trash_retention_s(project);
-    call.ok(&v1::TrashSettings { retention_s, available: true })
+    call.one(Subject::Project(project), &v1::TrashSettings { retention_s, available: true })
 }
 
 pub(crate) async fn show_trash_settings(call: Call, Path(project): Path<String>) -> Answer {

@@ -4,7 +4,7 @@ use scp_api_core::{
     authorize::{Action, Scope},
     call::{Answer, Call},
 };
-use scp_model::{Command, command::SetTunnelEncryption, network::tunnel::TunnelEncryption};
+use scp_model::{Command, Subject, command::SetTunnelEncryption, network::tunnel::TunnelEncryption};
 
 use crate::{
     Code,
@@ -15,7 +15,7 @@ use crate::{
 
 pub(crate) async fn show_tunnels(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
-    call.ok(&view::tunnels::of_city(&call.state))
+    call.settings_of(Subject::City, &view::tunnels::of_city(&call.state))
 }
 
 pub(crate) async fn set_tunnels(mut call: Call, Body(body): Body<v1::TunnelsChange>) -> Answer {
@@ -28,5 +28,5 @@ pub(crate) async fn set_tunnels(mut call: Call, Body(body): Body<v1::TunnelsChan
     }
 
     call.commit(Command::SetTunnelEncryption(SetTunnelEncryption { is_on: body.encrypted })).await?;
-    call.ok(&view::tunnels::of_city(&call.state))
+    call.settings_of(Subject::City, &view::tunnels::of_city(&call.state))
 }

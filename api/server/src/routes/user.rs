@@ -165,11 +165,15 @@ pub(crate) async fn update(
     call.may(Action::TokensRevoke, Scope::User(id))?;
 
     let mut invalid = Invalid::default();
+    let keeps_a_detail = body.full_name.is_some() != body.email.is_some();
     let full_name = body.full_name.unwrap_or(before.full_name);
     let email = body.email.unwrap_or(before.email);
     let person = if is_described { Some(person(&mut invalid, &full_name, &email)) } else { None };
     call.labels = labels::changes(&body.labels, &mut invalid);
     invalid.finish()?;
+    if keeps_a_detail {
+        call.expect_unchanged(Subject::User(id));
+    }
 
     let command = UpdateUser {
         city_roles: body.city_roles.as_deref().map(city_roles),
@@ -252,10 +256,18 @@ pub(crate) async fn remove_grant(call: Call, Path((user, project)): Path<(String
 }
 
 async fn grant(mut call: Call, user: &str, project: &str, role: Option<ProjectRole>) -> Answer {
-    let project = call.find_project(project)?.id;
+    let found = call.find_project(project)?;
+    let project = found.id;
     call.may(Action::GrantManage, Scope::Project(project))?;
+
     // Managers may name users whom they cannot otherwise see, in order to grant them a role.
-    let user = call.state.find_user(user).ok_or_else(|| Problem::not_found("user", user))?.id;
+    let user = call.state.find_user(user).ok_or_else(|| Problem::not_found("user", user))?;
+    if role.is_none() && !user.grants.contains_key(&project) && call.repeated().is_none() {
+        let detail = texts::user_has_no_role_in_project(&user.name, &found.name);
+        return Err(Problem::new(Code::NotFound, detail));
+    }
+
+    let user = user.id;
     let command = UpdateUser { grants: BTreeMap::from([(project, role)]), ..unchanged(user) };
     call.commit(Command::UpdateUser(command)).await?;
     shown(&call, user)

@@ -86,6 +86,9 @@ scp_model::catalogue! {
     groups_groups(groups) = "groups: {groups}";
     role_role(role) = "role: {role}";
     give_group_name_without_domain() = "give the group's name without its domain";
+    project_under_city_rule() = "the project has no two-person rule of its own, and the city's rule stays on for it";
+    administrator_switches_city_rule_off() = "An administrator can switch the rule off for the whole city";
+    user_has_no_role_in_project(user, project) = "{user} has no role in project {project}, so there is nothing to revoke";
     role_admin_operator_or_auditor() = "a role is admin, operator or auditor; or with a project reader, member or manager";
     needs_group_name() = "needs a group's name";
     must_be_one_line() = "must be one line";

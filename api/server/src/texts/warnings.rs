@@ -35,6 +35,8 @@ scp_model::catalogue! {
     emergency_access_may_from_until(who, what, from, until, reason) = "emergency access: {who} may {what} from {from} until {until}: {reason}";
     approver_reviews_audit_log_then() = "An approver reviews the audit log, and then closes it";
     can_without_approval_from_on(who, what, from) = "{who} can {what} without approval from {from} on";
+    request_waits_for_approval(number, who, what) = "request {number} of {who} waits for approval to {what}";
+    approver_agrees_with() = "If the request is justified, an approver agrees";
     approver_can_prevent() = "An approver can prevent it";
     two_person_rule_has_fewer(owner) = "the two-person rule of {owner} has fewer than two enabled approvers, so nothing can be approved";
     enable_them_or_let_root() = "Enable them, or let root on a server name others";

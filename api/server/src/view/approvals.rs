@@ -1,7 +1,11 @@
 //! The warnings of the two-person rule.
 
 use scp_api_core::view::{Names, approvals::requester};
-use scp_model::{ProjectId, Subject, Timestamp, UserId, compliance::approval::AGREEMENTS, texts as terms};
+use scp_model::{
+    ProjectId, Subject, Timestamp, UserId,
+    compliance::approval::{AGREEMENTS, Approval},
+    texts as terms,
+};
 use scp_state::State;
 
 use super::warnings::{WARNINGS_EACH, Warnings};
@@ -56,6 +60,24 @@ pub(crate) fn project_warnings(
 ) -> Vec<v1::Warning> {
     let mut out = Warnings::default();
     warn_of_exceptions(state, now, Names::Told, shows, &mut out);
+    out.list
+}
+
+/// Warns of the waiting requests that `shows` accepts. They are no fault of the city, so its summary does not count them.
+pub(crate) fn waiting_requests(state: &State, shows: impl Fn(&Approval) -> bool) -> Vec<v1::Warning> {
+    let mut out = Warnings::default();
+    let waiting = state.tenancy.approvals.iter().filter(|(_, approval)| shows(approval));
+    for (number, approval) in waiting {
+        let who = requester(state, approval);
+        let request = texts::request_waits_for_approval(number, &who, &approval.need.english());
+        let message = if approval.reason.is_empty() { request } else { request.colon(&approval.reason) };
+        let remedy = texts::approver_agrees_with().colon(&format!("scpctl approval approve {number}"));
+
+        out.add("approval_waiting", message, remedy)
+            .about(number)
+            .of_project(approval.need.project)
+            .since(Some(approval.requested_at));
+    }
     out.list
 }
 

@@ -42,21 +42,18 @@ pub struct Ratios {
     disk: Option<u32>,
 }
 
-impl Ratios {
-    fn over(&self, now: v1::Overcommit) -> v1::Overcommit {
-        v1::Overcommit {
-            vcpus_percent: self.vcpus.unwrap_or(now.vcpus_percent),
-            memory_percent: self.memory.unwrap_or(now.memory_percent),
-            disk_percent: self.disk.unwrap_or(now.disk_percent),
-        }
-    }
-}
-
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let client = app.client().await?;
     let set = match command {
         Command::Show => client.get_overcommit().await?,
-        Command::Set(ratios) => client.set_overcommit(&ratios.over(client.get_overcommit().await?)).await?,
+        Command::Set(ratios) => {
+            let change = v1::OvercommitSet {
+                vcpus_percent: ratios.vcpus,
+                memory_percent: ratios.memory,
+                disk_percent: ratios.disk,
+            };
+            client.set_overcommit(&change).await?
+        }
     };
     let status = client.status().await?;
     app.out.data(&set, |set| show(set, &status))?;
@@ -96,17 +93,4 @@ fn show(overcommit: &v1::Overcommit, status: &v1::Status) -> String {
         ("memory", of(overcommit.memory_percent, mib(used.memory_mib), mib(all.memory_mib))),
         ("disk", of(overcommit.disk_percent, mib(used.disk_mib), mib(all.disk_mib))),
     ])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_is_not_given_stays() {
-        let ratios = Ratios { vcpus: Some(800), memory: None, disk: Some(150) };
-        let now = v1::Overcommit { vcpus_percent: 400, memory_percent: 100, disk_percent: 100 };
-        let then = v1::Overcommit { vcpus_percent: 800, memory_percent: 100, disk_percent: 150 };
-        assert_eq!(ratios.over(now), then);
-    }
 }

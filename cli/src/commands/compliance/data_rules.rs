@@ -27,16 +27,14 @@ pub struct Rules {
 }
 
 impl Rules {
-    fn over(&self, now: &v1::ProjectData) -> Option<v1::DataRulesSet> {
+    fn request(&self) -> Option<v1::DataRulesSet> {
         if self.classes.is_empty() && self.clauses.is_empty() && !self.anywhere {
             return None;
         }
 
-        let kept = |given: &[String], now: Vec<String>| if given.is_empty() { now } else { given.to_vec() };
-        let clauses = now.rules.policy.iter().map(|clause| clause.rule.clone()).collect();
         Some(v1::DataRulesSet {
-            classes: kept(&self.classes, now.rules.classes.clone()),
-            policy: if self.anywhere { Vec::new() } else { kept(&self.clauses, clauses) },
+            classes: (!self.classes.is_empty()).then(|| self.classes.clone()),
+            policy: (self.anywhere || !self.clauses.is_empty()).then(|| self.clauses.clone()),
             move_data: self.moves_data,
         })
     }
@@ -44,10 +42,9 @@ impl Rules {
 
 pub async fn policy(app: &App, project: &str, rules: &Rules) -> Result<()> {
     let client = app.client().await?;
-    let now = client.get_data_rules(project).await?;
-    let now = match rules.over(&now) {
+    let now = match rules.request() {
         Some(set) => client.set_data_rules(project, &set).await?,
-        None => now,
+        None => client.get_data_rules(project).await?,
     };
     print_rules(app, &now)
 }

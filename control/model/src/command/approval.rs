@@ -14,8 +14,8 @@ pub struct SetTwoPersonRule {
     pub approvers: BTreeSet<UserId>,
 }
 
-/// Opens an approval request, unless the actor already has an equal request. The command's index becomes the
-/// request's number.
+/// Opens an approval request, unless the actor already has an equal request, which from level 5 on takes a new
+/// reason. The command's index becomes the request's number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestApproval {
     pub need: ApprovalNeed,

@@ -15,3 +15,15 @@ pub struct Overcommit {
     /// Disk overcommit. A root disk uses space as the guest writes; a node's full disk stops all its guests.
     pub disk_percent: u32,
 }
+
+/// Changes to the overcommit ratios. Absent fields keep their values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct OvercommitSet {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vcpus_percent: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_percent: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_percent: Option<u32>,
+}

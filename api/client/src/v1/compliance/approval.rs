@@ -45,6 +45,18 @@ pub struct Approval {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid_from: Option<Time>,
     pub expires_at: Time,
+    /// The request waits for the caller's agreement. Never true for its requester.
+    #[serde(default)]
+    pub may_approve: bool,
+    /// The caller may close somebody else's request, approval or emergency access.
+    #[serde(default)]
+    pub may_reject: bool,
+    /// The caller is the requester, and may close it.
+    #[serde(default)]
+    pub may_withdraw: bool,
+    /// The approval executes nothing: the requester has to repeat the action. False for access, which lasts for a time.
+    #[serde(default)]
+    pub must_repeat: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

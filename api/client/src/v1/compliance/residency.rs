@@ -42,13 +42,15 @@ pub struct ProjectData {
     pub misplaced: Vec<String>,
 }
 
-/// Sets both the classes and the policy.
+/// Changes the classes and the policy. An absent field keeps its latest value, which is that of the next rules if there are any.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DataRulesSet {
-    pub classes: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub classes: Option<Vec<String>>,
     /// Clauses, each as `CLASS:PLACE,PLACE`, with `home`, `eea`, `adequacy` and countries as places.
-    pub policy: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<Vec<String>>,
     /// Move misplaced data first. Without this flag, the request is refused if there is any.
     #[serde(default)]
     pub move_data: bool,

@@ -19,7 +19,7 @@ use scp_backend::{
     requests::{GetBackupPassword, GetBackupProgress, QUICK},
 };
 use scp_model::{
-    Command, Name, Text,
+    Command, Name, Subject, Text,
     backup::target::{ChangeTarget, TargetChange},
 };
 
@@ -86,7 +86,7 @@ pub(crate) async fn show_backup_target(call: Call, Path(name): Path<String>) -> 
         });
     }
 
-    call.ok(&target)
+    call.settings_of(Subject::City, &target)
 }
 
 pub(crate) async fn add_backup_target(

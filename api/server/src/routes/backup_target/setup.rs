@@ -13,7 +13,7 @@ use scp_backend::{
     requests::TestBackupTarget,
 };
 use scp_model::{
-    Country, Level, Name, NodeId, RequestId, Text,
+    Country, Level, Name, NodeId, RequestId, Subject, Text,
     backup::target::{
         BackupRetention, BackupTarget, TargetAccess, TargetChange, TargetLocation, TargetProtection,
         TargetSettings, TargetSetup,
@@ -102,6 +102,9 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
         setup.tested_by = Some(node);
     }
 
+    if before.is_some() {
+        call.expect_unchanged(Subject::City);
+    }
     let is_new = before.is_none() && call.repeated().is_none();
     call.commit(command(&name, intent.change(setup))).await?;
     result.target = Some(shown(&call, &name)?);
@@ -111,7 +114,7 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
         result.password = password(&call, &name).await.ok();
     }
 
-    call.ok(&result)
+    call.settings_of(Subject::City, &result)
 }
 
 /// Builds a backup target's setup from a request. A new target's `identity` stays empty until its location has been tested.

@@ -9,7 +9,7 @@ use scp_api_core::{
     view::project_reference,
 };
 use scp_model::{
-    Command, ProjectId,
+    Command, ProjectId, Subject,
     command::ChangeEgress,
     network::{egress::Allowance, spec},
 };
@@ -79,5 +79,8 @@ fn rule(allowance: &Allowance) -> v1::EgressRule {
 
 fn shown(call: &Call, project: ProjectId) -> Answer {
     let allowed = call.made(call.state.tenancy.projects.get(&project))?.egress.iter().map(rule).collect();
-    call.ok(&v1::Egress { project: project_reference(&call.state, project), allowed })
+    call.one(
+        Subject::Project(project),
+        &v1::Egress { project: project_reference(&call.state, project), allowed },
+    )
 }

@@ -8,13 +8,13 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Actor, Command, EventKind, ProjectId, Proposal, Rejection, Subject, UserId,
+    Actor, Command, EventKind, Level, ProjectId, Proposal, Rejection, Subject, Timestamp, UserId,
     command::{DecideApproval, OpenEmergencyAccess, RequestApproval, SetTwoPersonRule},
     compliance::approval::{
         ACCESS_MS, AGREEMENTS, APPROVERS_MAX, Approval, ApprovalEvent, Guarded, NOTICE_MS, REASON_BYTES_MAX,
         REQUEST_MS, SINGLE_USE_MS,
     },
-    tenancy::CityRole,
+    tenancy::{CityRole, ProjectRole},
 };
 
 use crate::{
@@ -174,11 +174,20 @@ impl Effect for RequestApproval {
             line_within("reason", &self.reason, REASON_BYTES_MAX)?;
         }
 
-        if change
-            .state
-            .approval_for(change.actor, need, now)
-            .is_some_and(|(_, approval)| !approval.is_emergency)
+        let requested = |number| ApprovalEvent::Requested {
+            number,
+            what: need.what.clone(),
+            messages: need.messages.clone(),
+        };
+        if let Some((number, open)) = change.state.approval_for(change.actor, need, now)
+            && !open.is_emergency
         {
+            let has_new_reason = !self.reason.is_empty() && self.reason != open.reason;
+            if has_new_reason && change.state.level >= Level::FIFTH {
+                let explained = Approval { reason: self.reason.clone(), ..open.clone() };
+                change.state.tenancy.approvals.insert(number, explained);
+                change.approval_event(need.project, requested(number));
+            }
             return Ok(());
         }
 
@@ -196,9 +205,7 @@ impl Effect for RequestApproval {
         })?;
 
         let number = change.index;
-        let what = need.what.clone();
-        let messages = need.messages.clone();
-        change.approval_event(need.project, ApprovalEvent::Requested { number, what, messages });
+        change.approval_event(need.project, requested(number));
         Ok(())
     }
 }
@@ -214,20 +221,12 @@ impl Effect for DecideApproval {
             .ok_or_else(|| invalid("number", format!("no open request has the number {number}")))?;
 
         let user = requester(change.actor);
-        let is_enabled =
-            |user: &UserId| change.state.tenancy.users.get(user).is_some_and(|user| user.enabled);
-        let approvers = change.state.two_person_rule(project).map(|(_, approvers)| approvers);
-        let approver = user
-            .filter(|user| is_enabled(user) && approvers.is_some_and(|approvers| approvers.contains(user)));
-
-        let is_own = approval.requester == user;
         if !agrees {
-            if approver.is_none() && !is_own {
+            if !change.state.may_close(user, &approval) {
                 return Err(forbidden("only an approver or the requester closes a request"));
             }
 
-            let is_recent = now.since_ms(approval.requested_at) < REPORTED_MS_MIN;
-            if approval.is_emergency && (is_own || is_recent) {
+            if change.state.stays_reported(user, &approval, now) {
                 // End the emergency access, but keep its record so that it is still reported.
                 approval.expires_at = approval.expires_at.min(now);
                 change.state.tenancy.approvals.insert(number, approval);
@@ -239,7 +238,8 @@ impl Effect for DecideApproval {
             return Ok(());
         }
 
-        let approver = approver
+        let approver = user
+            .filter(|user| change.state.is_approver(*user, project))
             .ok_or_else(|| forbidden("only the approvers that the rule names approve, each with a login"))?;
 
         if approval.is_emergency {
@@ -310,6 +310,62 @@ impl Effect for OpenEmergencyAccess {
 }
 
 impl State {
+    /// The approvers whose agreement a request still waits for. Its requester is never among them.
+    pub fn awaited_approvers(&self, approval: &Approval, now: Timestamp) -> Vec<UserId> {
+        let is_waiting = approval.is_listed(now) && !approval.is_valid(now) && !approval.is_emergency;
+        if !is_waiting || approval.agreed.len() >= AGREEMENTS {
+            return Vec::new();
+        }
+
+        let project = approval.need.project;
+        let named = self.two_person_rule(project).into_iter().flat_map(|(_, approvers)| approvers);
+        let is_awaited = |user: &UserId| {
+            self.is_approver(*user, project)
+                && approval.requester != Some(*user)
+                && !approval.agreed.contains(user)
+        };
+        named.copied().filter(is_awaited).collect()
+    }
+
+    /// Whether the actor may close an approval, and would change something by that.
+    pub fn can_close(&self, actor: Actor, approval: &Approval, now: Timestamp) -> bool {
+        let user = requester(actor);
+        let has_effect = approval.is_valid(now) || !self.stays_reported(user, approval, now);
+        !matches!(actor, Actor::Program { .. }) && self.may_close(user, approval) && has_effect
+    }
+
+    fn is_approver(&self, user: UserId, project: Option<ProjectId>) -> bool {
+        self.tenancy.users.get(&user).is_some_and(|user| user.enabled)
+            && self.two_person_rule(project).is_some_and(|(_, approvers)| approvers.contains(&user))
+    }
+
+    /// Whether a user, or root for `None`, may close an approval.
+    fn may_close(&self, user: Option<UserId>, approval: &Approval) -> bool {
+        approval.requester == user
+            || user.is_some_and(|user| self.is_approver(user, approval.need.project))
+            || self.replaces_approvers(user, approval)
+    }
+
+    /// An emergency access outlasts its rule. Whoever may set a new rule then reviews the access.
+    fn replaces_approvers(&self, user: Option<UserId>, approval: &Approval) -> bool {
+        let Some(project) = approval.need.project else { return false };
+        let is_orphaned = approval.is_emergency && self.two_person_rule(Some(project)).is_none();
+        let manages = |id: UserId| {
+            self.tenancy.users.get(&id).is_some_and(|user| {
+                user.city_roles.contains(&CityRole::Admin)
+                    || user.grants.get(&project) == Some(&ProjectRole::Manager)
+            })
+        };
+        self.level >= Level::FIFTH && is_orphaned && user.is_none_or(manages)
+    }
+
+    /// Whether an approval is an emergency access that this user can end, but not yet remove from the warnings.
+    fn stays_reported(&self, user: Option<UserId>, approval: &Approval, now: Timestamp) -> bool {
+        let is_recent = now.since_ms(approval.requested_at) < REPORTED_MS_MIN;
+        let needs_other_person = approval.requester == user && !self.replaces_approvers(user, approval);
+        approval.is_emergency && (is_recent || needs_other_person)
+    }
+
     fn may_have_rule(&self, project: Option<ProjectId>) -> Verdict {
         project
             .filter(|project| !self.is_only_in_backups(*project))

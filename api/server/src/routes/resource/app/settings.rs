@@ -12,7 +12,7 @@ use scp_api_core::{
 };
 use scp_backend::requests::LimitAuthority;
 use scp_model::{
-    Command, ImageId, Kind, Name, ResourceKey, Text,
+    Command, ImageId, Kind, Name, ResourceKey, Subject, Text,
     app::settings::{AddedRoot, AppSettings, MailRelay},
     command::{ChangeResource, CreateResource},
     login_url::LoginUrl,
@@ -31,9 +31,11 @@ use crate::{
     view,
 };
 
+const KEY: ResourceKey = ResourceKey { kind: Kind::AppSettings, id: AppSettings::ID };
+
 pub(crate) async fn show_app_settings(call: Call) -> Answer {
     call.may(Action::CityResourceRead, Scope::City)?;
-    call.ok(&view::app_settings_at(&call.state, call.cluster().now()))
+    call.one(Subject::Resource(KEY), &view::app_settings_at(&call.state, call.cluster().now()))
 }
 
 pub(crate) async fn router_authority(call: Call, Params(query): Params<v1::AuthorityQuery>) -> Answer {
@@ -71,7 +73,7 @@ fn town_domains(call: &Call, given: &str) -> Result<Vec<String>, Problem> {
 pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::AppSettingsChange>) -> Answer {
     call.may(Action::CityResourceManage, Scope::City)?;
     if call.repeated().is_some_and(|answer| answer.is_ok()) {
-        return call.ok(&view::app_settings(&call.state));
+        return call.one(Subject::Resource(KEY), &view::app_settings(&call.state));
     }
 
     let mut settings = call.state.app_settings().clone();
@@ -118,7 +120,7 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
 
     let id = AppSettings::ID;
     let spec = Spec::AppSettings(settings);
-    let command = match call.state.resources.get(&ResourceKey { kind: Kind::AppSettings, id }) {
+    let command = match call.state.resources.get(&KEY) {
         Some(before) => {
             Command::ChangeResource(Box::new(ChangeResource { id, basis: before.generation, spec }))
         }
@@ -129,7 +131,7 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
     };
 
     call.commit(command).await?;
-    call.ok(&view::app_settings(&call.state))
+    call.one(Subject::Resource(KEY), &view::app_settings(&call.state))
 }
 
 fn set_address(state: &State, settings: &mut AppSettings, text: &str) -> Result<(), Text> {

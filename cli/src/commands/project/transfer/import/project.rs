@@ -16,9 +16,12 @@ use crate::{
     output::quoted,
 };
 
+fn clauses(rules: &v1::DataRules) -> Vec<String> {
+    rules.policy.iter().map(|clause| clause.rule.clone()).collect()
+}
+
 fn rules_request(rules: &v1::DataRules) -> v1::DataRulesSet {
-    let policy = rules.policy.iter().map(|clause| clause.rule.clone()).collect();
-    v1::DataRulesSet { classes: rules.classes.clone(), policy, move_data: false }
+    v1::DataRulesSet { classes: Some(rules.classes.clone()), policy: Some(clauses(rules)), move_data: false }
 }
 
 /// Creates the project with the exported quota and policy.
@@ -139,17 +142,19 @@ impl<'a> Import<'a> {
     /// Checks the residency policy, so that data does not lose its protection unnoticed.
     async fn check_policy(&self, country: &str, differences: &mut Vec<String>) -> Result<()> {
         let name = &self.project.name;
-        let current = rules_request(&self.client.get_data_rules(&self.project.id).await?.rules);
-        let exported = rules_request(&self.source.data_rules);
+        let current = self.client.get_data_rules(&self.project.id).await?.rules;
+        let exported = &self.source.data_rules;
+        let current_clauses = clauses(&current);
+        let exported_clauses = clauses(exported);
 
         let lacking_classes = exported.classes.iter().filter(|class| !current.classes.contains(class));
-        let lacking_clauses = exported.policy.iter().filter(|clause| !current.policy.contains(clause));
+        let lacking_clauses = exported_clauses.iter().filter(|clause| !current_clauses.contains(clause));
         let lacking: Vec<&str> = lacking_classes.chain(lacking_clauses).map(String::as_str).collect();
         let lacking = lacking.join(" and ");
 
         let former = &self.export.statement.country;
-        let names_home = |clause: &String| clause.contains("home") && current.policy.contains(clause);
-        if country != former && exported.policy.iter().any(names_home) {
+        let names_home = |clause: &String| clause.contains("home") && current_clauses.contains(clause);
+        if country != former && exported_clauses.iter().any(names_home) {
             differences.push(format!("home in the policy meant {former}, and means {country} here"));
         }
 
@@ -162,7 +167,7 @@ impl<'a> Import<'a> {
         }
 
         let clauses: String =
-            exported.policy.iter().map(|clause| format!(" --clause {}", quoted(clause))).collect();
+            exported_clauses.iter().map(|clause| format!(" --clause {}", quoted(clause))).collect();
         let classes = quoted(&exported.classes.join(","));
         Err(CliError::new(Exit::Refused, "policy_differs", format!("the policy of {name} lacks {lacking}"))
             .because("nothing was imported; --keep-policy accepts the project as it is")

@@ -11,6 +11,11 @@ pub struct PasswordCost {
     pub lanes: u32,
 }
 
+impl PasswordCost {
+    /// The lowest cost that Argon2 accepts, for a hash that is never stored.
+    pub const LOWEST: Self = Self { memory_kib: 8, passes: 1, lanes: 1 };
+}
+
 /// The second recommended option of RFC 9106, section 4, for servers that cannot spend 2 GiB per login: 64
 /// MiB, 3 passes, 4 lanes; some 0.1 s of one core.
 impl Default for PasswordCost {

@@ -10,7 +10,8 @@ use axum::{body::Body, http};
 use bytes::Bytes;
 use futures::{future::join_all, stream::BoxStream};
 use scp_model::{
-    Answer, Digest, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Timestamp, VmId,
+    Answer, Command, Digest, ImageId, JoinTokenId, NodeId, Proposal, Rejection, ResourceId, ResourceKey,
+    Timestamp, VmId,
     app::InstanceKey,
     encryption::keys::KeyName,
     health::{
@@ -38,6 +39,10 @@ use crate::{
 pub trait Consensus: Send + Sync + 'static {
     fn node(&self) -> NodeId;
     fn now(&self) -> Timestamp;
+    /// Runs the checks that `propose` makes on this node before it writes to the log. Changes nothing.
+    async fn precheck(&self, _command: &Command) -> Result<Option<Rejection>, ClusterError> {
+        Ok(None)
+    }
     /// Gets a proposal committed and applied, wherever the leader is. It is retried by request id within its
     /// deadline.
     async fn propose(&self, proposal: Proposal) -> Result<Answer, ClusterError>;

@@ -9,7 +9,7 @@ use scp_model::{
 };
 use uuid::Uuid;
 
-use crate::{authorize::Identity, call::Call, view::approvals as view};
+use crate::{authorize::Identity, call::Call, texts, view::approvals as view};
 
 impl Call {
     /// The current time, which is never before the state's.
@@ -31,6 +31,13 @@ impl Call {
         let problem = Problem::from(Rejection::ApprovalNeeded { need: Box::new(need.clone()) });
         if matches!(self.identity, Identity::Visitor(_)) {
             return problem.remedy("Ask the project's members in that city.");
+        }
+
+        if let Some(dry_run) = &self.server.shared.dry_run {
+            dry_run.note_need(need.clone());
+            if self.state.approval_for(self.actor(), &need, self.time()).is_none() {
+                return problem.remedy(texts::change_would_ask_for_approval().period());
+            }
         }
 
         let approvers = view::rule(&self.state, need.project).approvers;

@@ -112,6 +112,11 @@ pub(super) fn note_rejection() {
     note(|trail| trail.is_rejected = true);
 }
 
+/// Runs a dry run's request with a trail of its own, so that nothing of it reaches the audit log.
+pub(super) async fn unobserved<T>(work: impl Future<Output = T>) -> T {
+    TRAIL.scope(RefCell::default(), work).await
+}
+
 /// Serves a request, and writes an audit entry if it is denied, or if it fails after an audited access.
 pub async fn observed(
     server: Server,

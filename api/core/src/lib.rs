@@ -8,6 +8,7 @@
 //!   send        a request to this process's own routes, for the same caller               call.rs
 //! ```
 //! [`shared`] holds what outlasts a request on one node: limits, caches, uploads and the table of running operations.
+//! [`dry_run`] runs handlers on a copy of the state.
 //! [`probes`] finds out whether services work, for the status and for restores.
 //!
 //! This crate knows no route and no kind of operation. Code belongs here only if `Call` or `Shared` needs it, or if both
@@ -32,6 +33,7 @@ pub mod call;
 pub mod cities;
 pub mod coded;
 pub mod credential;
+pub mod dry_run;
 pub mod event_cache;
 pub mod idempotency;
 pub mod invalid;

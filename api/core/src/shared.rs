@@ -3,12 +3,13 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use axum::Router;
-use scp_backend::{Cluster, Jobs, restore::Restores};
+use scp_backend::{Cluster, ClusterError, Jobs, restore::Restores};
 use scp_host::space::SystemDisk;
 use tokio::sync::Semaphore;
 
 use crate::{
     attempts, cities,
+    dry_run::DryCluster,
     event_cache::EventCache,
     login_limits,
     meter::Meter,
@@ -86,7 +87,9 @@ impl Default for Options {
 
 pub struct Shared {
     pub cluster: Arc<dyn Cluster>,
-    pub translation: Box<dyn Translation>,
+    /// In a dry run, the same as `cluster`.
+    pub(crate) dry_run: Option<Arc<DryCluster>>,
+    pub translation: Arc<dyn Translation>,
     /// The routes of `/v1`, without their middleware.
     v1_routes: Router<Server>,
     pub options: Options,
@@ -100,7 +103,7 @@ pub struct Shared {
     pub(crate) visits: cities::Visits,
     pub event_cache: EventCache,
     pub meter: Meter,
-    pub staging: staging::Staging,
+    pub staging: Arc<staging::Staging>,
     pub runners: Runners,
     pub resumable: Sessions,
     pub requests: Arc<Semaphore>,
@@ -135,17 +138,27 @@ impl Server {
     pub fn v1_routes(&self) -> Router {
         self.shared.v1_routes.clone().with_state(self.clone())
     }
+
+    pub fn is_dry_run(&self) -> bool {
+        self.shared.dry_run.is_some()
+    }
+
+    /// Guards an effect that does not pass through the cluster. A request that reaches it has no dry run.
+    pub fn deny_dry_run(&self) -> Result<(), ClusterError> {
+        self.shared.dry_run.as_ref().map_or(Ok(()), |cluster| cluster.deny())
+    }
 }
 
 impl Shared {
     pub fn new(
         cluster: Arc<dyn Cluster>,
         options: Options,
-        translation: Box<dyn Translation>,
+        translation: Arc<dyn Translation>,
         v1_routes: Router<Server>,
     ) -> Self {
         Self {
             cluster,
+            dry_run: None,
             translation,
             v1_routes,
             passwords: Passwords::new(options.password_cost),
@@ -158,10 +171,10 @@ impl Shared {
             visits: cities::Visits::default(),
             event_cache: EventCache::default(),
             meter: Meter::new(),
-            staging: staging::Staging::new(
+            staging: Arc::new(staging::Staging::new(
                 reader::Reader { program: options.reader, directory: options.staging_dir.clone() },
                 options.system_disk.clone(),
-            ),
+            )),
             runners: Runners::default(),
             resumable: Sessions::default(),
             requests: Arc::new(Semaphore::new(options.requests_max)),
@@ -171,6 +184,21 @@ impl Shared {
             consoles: Slots::new(options.consoles_max),
             arriving: Slots::unlimited(),
             options,
+        }
+    }
+
+    /// The private server of a dry run. It keeps only the staging area, whose limits must count all requests.
+    pub(crate) fn for_dry_run(&self, cluster: Arc<DryCluster>) -> Self {
+        let options = Options {
+            password_cost: PasswordCost::LOWEST,
+            logouts_dir: None,
+            http_client: None,
+            ..self.options.clone()
+        };
+        Self {
+            dry_run: Some(cluster.clone()),
+            staging: self.staging.clone(),
+            ..Self::new(cluster, options, self.translation.clone(), self.v1_routes.clone())
         }
     }
 }

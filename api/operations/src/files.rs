@@ -153,7 +153,7 @@ pub async fn await_replica(call: &Call, id: ImageId) -> Option<()> {
         let state = call.cluster().read(Consistency::Stale).await.ok()?.state;
         let file = state.compute.images.get(&id)?;
         let has_replica = file.holders().count() >= 2;
-        if has_replica || state.nodes_up().nth(1).is_none() {
+        if has_replica || call.is_dry_run() || state.nodes_up().nth(1).is_none() {
             return None;
         }
 

@@ -172,7 +172,7 @@ async fn join_until(
             return Ok(None);
         }
 
-        if prefer == Prefer::RespondAsync {
+        if prefer == Prefer::RespondAsync || call.is_dry_run() {
             let mut response = call.answer(StatusCode::ACCEPTED, &view::operation(call, operation))?;
             let location =
                 HeaderValue::try_from(format!("/v1/operations/{id}")).expect("an id is plain text");

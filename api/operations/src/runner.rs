@@ -73,6 +73,10 @@ async fn adopt_current(server: &Server) {
 
 /// Starts a runner task for each operation that is assigned to this node and has no task yet.
 pub(super) fn adopt(server: &Server, state: &State) {
+    if server.is_dry_run() {
+        return;
+    }
+
     let runners = &server.shared.runners;
     for operation in state.operations.running_on(server.shared.cluster.node()) {
         let id = operation.id;

@@ -35,7 +35,7 @@ pub struct Api<T> {
 
 impl<T: Translation + Default> Api<T> {
     pub fn new(cluster: Arc<dyn Cluster>, options: Options) -> Self {
-        let shared = Arc::new(Shared::new(cluster, options, Box::new(T::default()), V1.0.clone()));
+        let shared = Arc::new(Shared::new(cluster, options, Arc::new(T::default()), V1.0.clone()));
         session::resume_logouts(&Server { shared: shared.clone(), door: Door::Local });
         Self { shared, console: None, translation: PhantomData }
     }

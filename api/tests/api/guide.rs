@@ -33,7 +33,7 @@ async fn the_requests_of_the_guide_do_what_it_says() {
     city.image("debian").await;
 
     let requests = blocks("http");
-    assert_eq!(requests.len(), 5);
+    assert_eq!(requests.len(), 6);
     assert!(run(&city, requests[0]).await.ok()["token"].is_string());
 
     let made = run(&city, requests[1]).await;
@@ -43,7 +43,9 @@ async fn the_requests_of_the_guide_do_what_it_says() {
 
     assert_eq!(run(&city, requests[3]).await.ok()["metadata"], serde_json::json!({ "owner": "ana" }));
 
-    let told = run(&city, requests[4]).await;
+    assert_eq!(run(&city, requests[4]).await.ok()["consequences"][0]["effect"], "deletes");
+
+    let told = run(&city, requests[5]).await;
     let lines = std::str::from_utf8(&told.bytes).expect("it is text").lines();
     let mut statuses: Vec<u64> = lines
         .map(|line| {

@@ -22,6 +22,7 @@ mod cluster_storage;
 mod compute;
 mod concealment;
 mod disks;
+mod dry_run;
 mod events;
 mod forwards;
 mod guide;

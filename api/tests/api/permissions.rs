@@ -19,20 +19,20 @@ use crate::{
 const USERS: [&str; 8] =
     ["admin", "operator", "auditor", "manager", "member", "reader", "stranger", "nobody"];
 
-struct Row {
+pub struct Row {
     line: String,
     /// Whether each caller is permitted, in this order: each of [`USERS`], an anonymous caller, and the first
     /// four of those users calling from another city.
     may: Vec<bool>,
     question: Option<Question>,
-    stays: bool,
-    method: Method,
-    target: String,
-    body: String,
+    pub stays: bool,
+    pub method: Method,
+    pub target: String,
+    pub body: String,
     told: Option<String>,
 }
 
-fn table() -> Vec<Row> {
+pub fn table() -> Vec<Row> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/api/permissions.txt");
     let text = std::fs::read_to_string(path).expect("the table is there");
     text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(Row::parse).collect()
@@ -61,14 +61,21 @@ impl Row {
         }
     }
 
-    fn is_of(&self, method: &str, route: &str) -> bool {
+    pub fn is_of(&self, method: &str, route: &str) -> bool {
         let path = self.target.split('?').next().unwrap_or_default();
         self.method.as_str().eq_ignore_ascii_case(method)
             && path.split('/').count() == route.split('/').count()
             && path.split('/').zip(route.split('/')).all(|(ours, its)| ours == its || its.starts_with('{'))
     }
 
-    fn by<'a>(&self, city: &'a FakeCity, user: Option<&str>) -> Ask<'a> {
+    /// Gives the city what the row needs, and no route creates.
+    pub fn prepare(&self, city: &FakeCity) {
+        if self.stays && self.target == "/v1/iscsi-exports" {
+            crate::disks::allow_exports(city);
+        }
+    }
+
+    pub fn by<'a>(&self, city: &'a FakeCity, user: Option<&str>) -> Ask<'a> {
         let ask = match user {
             Some(user) => city.by(user, self.method.clone(), &self.target),
             None => city.ask(self.method.clone(), &self.target),
@@ -129,8 +136,8 @@ impl Row {
     }
 }
 
-#[tokio::test]
-async fn every_route_serves_the_roles_of_the_table_and_no_other() {
+/// A partner city, and the city in which the table's rows are played.
+pub async fn cities() -> (FakeCity, FakeCity) {
     let (abroad, city) = partners().await;
     city.image("debian").await;
     city.place(&city.vm("web").await);
@@ -141,12 +148,15 @@ async fn every_route_serves_the_roles_of_the_table_and_no_other() {
         .apply_as(Actor::Node(node), Command::Report(ReportBatch { node, reports }))
         .result
         .expect("it is told");
+    (abroad, city)
+}
 
+#[tokio::test]
+async fn every_route_serves_the_roles_of_the_table_and_no_other() {
+    let (abroad, city) = cities().await;
     let mut wrong = Vec::new();
     for row in table() {
-        if row.stays && row.target == "/v1/iscsi-exports" {
-            crate::disks::allow_exports(&city);
-        }
+        row.prepare(&city);
         wrong.extend(row.wrong_at_home(&city).await);
         wrong.extend(row.wrong_from_abroad(&abroad, &city).await);
         if row.stays {

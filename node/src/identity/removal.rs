@@ -21,7 +21,7 @@ use scp_model::{
     command::{AssignMember, AssignReplica},
     compliance::{holding::Holding, outside::CopyContent},
     database::Database,
-    health::impact::{Departure, Impact, StayingCopy},
+    health::impact::{Departure, Impact},
     node::Node,
     resource::Of,
 };
@@ -55,9 +55,7 @@ pub(crate) async fn give_up_surplus(proposer: &Proposer, actor: Actor, node: Nod
         return;
     }
     let impact = impact(proposer, &state, node, Departure::Removal);
-    let is_rest_surplus =
-        impact.moving == 0 && impact.staying.is_empty() && impact.copies.iter().all(StayingCopy::is_surplus);
-    if !is_rest_surplus || impact.copies.is_empty() {
+    if !impact.has_only_surplus() {
         return;
     }
 

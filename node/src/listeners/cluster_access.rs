@@ -22,7 +22,8 @@ use scp_backend::{
 };
 use scp_mesh::{Identity, Lane, NodeKey};
 use scp_model::{
-    Answer, Command, Digest, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Text, Timestamp, VmId,
+    Answer, Command, Digest, JoinTokenId, NodeId, Proposal, Rejection, ResourceId, ResourceKey, Text,
+    Timestamp, VmId,
     app::InstanceKey,
     command::{AddDisk, RemoveDisk, RemoveNode},
     encryption::keys::KeyName,
@@ -150,33 +151,34 @@ impl Consensus for ClusterAccess {
         self.proposer.clock.now()
     }
 
-    async fn propose(&self, proposal: Proposal) -> Result<Answer, ClusterError> {
+    async fn precheck(&self, command: &Command) -> Result<Option<Rejection>, ClusterError> {
         // Refuse if the local log cannot be written. Another node could commit the proposal, but the caller
         // would not see the result here.
         if let Some(why) = self.proposer.raft.stuck() {
             return Err(ClusterError::ReadOnly { why: why.into() });
         }
 
-        if self.awaits_encryption(&proposal.command) {
+        if self.awaits_encryption(command) {
             let why = "the city's setup was interrupted before it enabled encryption. An administrator completes it: \
                        scpctl encryption enable";
             return Err(ClusterError::refused(why.to_owned()));
         }
 
-        if let Command::RemoveNode(RemoveNode { node, force }) = proposal.command {
-            let state = self.proposer.published.state();
-            let result = match removal::refused(&self.proposer, &self.issuer, node).await {
-                Some(rejection) => Err(rejection),
-                None if force => Ok(()),
-                None => removal::check_backups(&state, self.engines.databases.as_deref(), node).await,
-            };
-            if result.is_err() {
-                return Ok(Answer { index: state.index, result });
-            }
+        let Command::RemoveNode(RemoveNode { node, force }) = *command else { return Ok(None) };
+        let state = self.proposer.published.state();
+        Ok(match removal::refused(&self.proposer, &self.issuer, node).await {
+            Some(rejection) => Some(rejection),
+            None if force => None,
+            None => removal::check_backups(&state, self.engines.databases.as_deref(), node).await.err(),
+        })
+    }
 
-            if !force {
-                removal::give_up_surplus(&self.proposer, proposal.actor, node).await;
-            }
+    async fn propose(&self, proposal: Proposal) -> Result<Answer, ClusterError> {
+        if let Some(rejection) = self.precheck(&proposal.command).await? {
+            return Ok(Answer { index: self.proposer.published.state().index, result: Err(rejection) });
+        }
+        if let Command::RemoveNode(RemoveNode { node, force: false }) = proposal.command {
+            removal::give_up_surplus(&self.proposer, proposal.actor, node).await;
         }
 
         self.proposer.propose(proposal).await

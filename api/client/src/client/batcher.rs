@@ -108,7 +108,8 @@ impl Client {
     /// Converts a call into a change for a batch; `None` if it has to be sent alone.
     pub(super) fn change(&self, call: &Call, url: &Url, key: RequestId) -> Option<Change> {
         let body = call.body.as_deref().unwrap_or_default();
-        if body.len() + url.as_str().len() > CHANGE_BYTES_MAX {
+        let is_dry_run = call.path == routes::dry_run::call().path;
+        if is_dry_run || body.len() + url.as_str().len() > CHANGE_BYTES_MAX {
             return None;
         }
 

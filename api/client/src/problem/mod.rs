@@ -82,6 +82,7 @@ codes! {
     Invalid = "invalid", 422, texts::some_fields_not_valid();
     BadContent = "bad_content", 422, texts::bytes_not_what_they_should();
     Failed = "failed", 422, texts::work_tried_has_failed();
+    NoDryRun = "no_dry_run", 422, texts::there_no_dry_run();
     CityUnreachable = "city_unreachable", 424, texts::another_city_does_not_answer();
     DirectoryUnavailable = "directory_unavailable", 424, texts::directory_cannot_be_used();
     KeyReused = "key_reused", 422, texts::idempotency_key_belongs_to_another();

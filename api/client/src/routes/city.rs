@@ -79,6 +79,9 @@ routes! {
     /// Make many changes at once. The response has one line for each.
     carry_out(): post "/v1/batch", body: Batch
         => 200: Changed as "application/x-ndjson" ("One line for each change, in the order in which they end");
+
+    /// What requests would do, and what would refuse them. Nothing is changed.
+    dry_run(): post "/v1/dry-run", body: DryRun => 200: DryRunResult, fn dry_run(&body);
 }
 
 routes! {

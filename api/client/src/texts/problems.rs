@@ -31,6 +31,7 @@ scp_model::catalogue! {
     too_many_nodes_unreachable_at() = "Too many nodes are unreachable at the same time";
     data_may_not_be_there() = "The data may not be there";
     no_node_has_enough_capacity() = "No node has enough capacity";
+    there_no_dry_run() = "There is no dry run";
     secret_already_shown() = "The secret was already shown";
     body_did_not_arrive_in() = "The body did not arrive in time";
     length_body_needed() = "The length of the body is needed";

@@ -38,6 +38,7 @@ pub struct DryRunRequest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DryRunResult {
     /// The consequences of the requests before the first refused one, the gravest first. Empty if nothing would change.
+    /// If that request lacks only an approval, what it would do once approved is included.
     pub consequences: Vec<Consequence>,
     /// The error that the first refused request would get.
     #[serde(default, skip_serializing_if = "Option::is_none")]

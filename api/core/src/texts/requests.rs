@@ -29,6 +29,10 @@ scp_model::catalogue! {
     no_quorum_cannot_check_access() = "this server has no quorum, so it cannot check that your access is still valid";
     use_another_server_or_stale() = "Use another server. If none has a quorum, repeat the command with --stale as root on a server";
 
+    request_has_no_dry_run(request) = "the outcome of {request} cannot be known without executing it";
+    send_request_itself() = "Send the request itself";
+    change_would_ask_for_approval() = "Making the change opens a request for approval. Repeat the change once that is approved";
+
     wait_s(seconds) = "Wait {seconds} s";
 
     take_new_snapshot() = "Take a new snapshot";

@@ -59,6 +59,7 @@ pub(crate) struct Opened {
 
 impl Opened {
     pub(crate) fn new(server: &Server, name: &Name, stored: &Provider) -> Result<Self, Problem> {
+        server.deny_dry_run()?;
         let mut settings = stored.clone();
         let cluster = &server.shared.cluster;
         settings.secret.0 =

@@ -188,6 +188,7 @@ pub(crate) async fn check_password(
     hash: Option<String>,
     password: String,
 ) -> Result<(), Problem> {
+    server.deny_dry_run()?;
     let throttle = &server.shared.throttle;
     let passwords = &server.shared.passwords;
     let throttled = |wait| too_many("failed logins as this user from this address", wait);

@@ -122,16 +122,19 @@ fn each(
     Ok(requests)
 }
 
+pub(super) fn changing_method(word: &str) -> Result<Method, String> {
+    match word {
+        "POST" => Ok(Method::POST),
+        "PUT" => Ok(Method::PUT),
+        "PATCH" => Ok(Method::PATCH),
+        "DELETE" => Ok(Method::DELETE),
+        other => Err(format!("{} is none of POST, PUT, PATCH, DELETE", shown(other))),
+    }
+}
+
 /// Builds the individual request for a change, or returns the invalid field and the reason.
 fn alone(change: Change) -> Result<HttpRequest, (&'static str, String)> {
-    let method = match change.method.as_str() {
-        "POST" => Method::POST,
-        "PUT" => Method::PUT,
-        "PATCH" => Method::PATCH,
-        "DELETE" => Method::DELETE,
-        other => return Err(("method", format!("{} is none of POST, PUT, PATCH, DELETE", shown(other)))),
-    };
-
+    let method = changing_method(&change.method).map_err(|why| ("method", why))?;
     let mut request = HttpRequest::builder().method(method).uri(change.path);
     if let Some(key) = change.idempotency_key {
         request = request.header(v1::IDEMPOTENCY_KEY, key);

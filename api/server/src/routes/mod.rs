@@ -20,6 +20,7 @@ mod batch;
 mod console;
 mod directory;
 mod disk;
+mod dry_run;
 mod encryption;
 mod erasure;
 mod event;
@@ -81,9 +82,9 @@ pub(crate) fn all() -> OpenApiRouter<Server> {
         .merge(resource::all())
 }
 
-/// The batch routes, each of which executes many requests to the other routes.
+/// The routes that send many requests to the other routes, and so cannot be nested.
 pub(crate) fn of_many() -> OpenApiRouter<Many> {
-    OpenApiRouter::new().routes(route!(carry_out, batch::carry_out))
+    OpenApiRouter::new().routes(route!(carry_out, batch::carry_out)).routes(route!(dry_run, dry_run::dry_run))
 }
 
 fn registration<S>(route: Route, handler: MethodRouter<S>) -> UtoipaMethodRouter<S> {

@@ -246,7 +246,7 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
         && provider.user_filter == before.user_filter;
 
     let is_only_mapping = provider == Provider { roles: provider.roles.clone(), ..before };
-    if !body.skip_test && !is_only_mapping {
+    if !body.skip_test && !is_only_mapping && !call.is_dry_run() {
         let opened = Opened::new(&call.server, &name, &provider)?;
         let mut steps = Vec::new();
         let mut tested = test_provider(&call, &opened, None, &mut steps).await;

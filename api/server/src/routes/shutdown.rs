@@ -63,7 +63,9 @@ pub(crate) async fn shut_down_city(
     let mut step = call.step();
     let is_audited =
         matches!(timeout(STEP_TIMEOUT, step.commit(Command::RecordAttempt(entry.into()))).await, Ok(Ok(_)));
-    tracing::warn!(who = call.who(), deadline_s, is_audited, "the city is being shut down");
+    if !call.is_dry_run() {
+        tracing::warn!(who = call.who(), deadline_s, is_audited, "the city is being shut down");
+    }
 
     let requests: Vec<_> =
         call.state.nodes.keys().map(|node| shut_down(&call, *node, deadline_s * 1000)).collect();

@@ -225,7 +225,10 @@ pub(crate) async fn set_password(
     invalid.check(bounded, "current_password", texts::too_long_text());
     invalid.finish()?;
 
-    if own && let Some(current) = body.current_password {
+    if own
+        && !call.is_dry_run()
+        && let Some(current) = body.current_password
+    {
         // Check the current password with throttling, so that a stolen token cannot be used to guess it.
         // Report a wrong password as 403, because the token is valid and 401 would make clients log in again.
         let wrong = |problem: Problem| match problem.code == Code::LoginFailed.text() {

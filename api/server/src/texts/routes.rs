@@ -20,6 +20,13 @@ scp_model::catalogue! {
     no_permitted_server_reaches_target(value) = "no permitted server reaches the target {value}";
     choose_another_target_with_from() = "Choose another target with --from, or see why";
 
+    server_would_restart(name) = "The server {name} restarts";
+    server_would_shut_down(name) = "The server {name} stops its services and powers off";
+    server_would_format_device(name) = "The server {name} formats the device, unless it holds volumes already";
+    server_would_leave_with_surplus(name) = "The server {name} deletes its copies of data that the other servers have too, and leaves the city";
+    blocks_would_be_zeroed(name) = "The blocks of the volume {name} that are damaged on every replica are overwritten with zeros";
+    authority_would_be_replaced() = "The city gets a new CA, which clients must then trust";
+
     backup_target_still_needed(name) = "the backup target {name} is still needed";
     backups_still_being_deleted_stay() = "backups that are still being deleted stay in the target";
     after_removal(detail) = "after its removal, {detail}";

@@ -38,6 +38,12 @@ pub struct Impact {
 }
 
 impl Impact {
+    /// Whether the server has copies, and nothing but surplus copies keeps it in the city.
+    pub fn has_only_surplus(&self) -> bool {
+        let is_rest_gone = self.moving == 0 && self.staying.is_empty();
+        is_rest_gone && !self.copies.is_empty() && self.copies.iter().all(StayingCopy::is_surplus)
+    }
+
     pub fn stops(&self) -> impl Iterator<Item = (Subject, &Stop)> {
         self.effects.iter().filter_map(|(service, effect)| Some((*service, effect.stop()?)))
     }

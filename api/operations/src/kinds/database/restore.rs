@@ -50,6 +50,9 @@ pub async fn start(call: &mut Call, create: CreateResource) -> Result<(), Proble
         {
             return Err(Rejection::IdTaken { subject: database }.into());
         }
+    } else if call.is_dry_run() {
+        // No runner would create the database.
+        return call.commit(Command::CreateResource(Box::new(create))).await;
     } else {
         // Ignore a missing two-person approval in this dry run. The runner's real command is then refused,
         // which opens the approval request.

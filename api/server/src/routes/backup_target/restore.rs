@@ -77,7 +77,7 @@ async fn admit_when_listed(call: &mut Call, body: &v1::BackupRestore, purpose: P
         if !is_being_listed(&call.state) {
             return admit_later_object(call, body, purpose).unwrap_or(admitted);
         }
-        if Instant::now() >= deadline {
+        if Instant::now() >= deadline || call.is_dry_run() {
             return Err(Problem::new(Code::WrongState, texts::rebuilt_city_still_listing()).remedy(
                 texts::repeat_restore_few_minutes()
                     .then(&texts::see_what_listed_so_far().colon(&"scpctl backup list --all-projects")),

@@ -89,7 +89,11 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
             && target.settings.retention != setup.settings.retention
     });
 
-    if changes_lock || body.address != v1::BackupTargetAddress::default() {
+    let needs_test = changes_lock || body.address != v1::BackupTargetAddress::default();
+    if needs_test && call.is_dry_run() {
+        // The test logs in to the location and writes to it, so a dry run assumes that it passes.
+        setup.tested_by = Some(call.cluster().node());
+    } else if needs_test {
         let Some((node, found)) = test(&call, id, &setup).await? else {
             return call.answer(StatusCode::ACCEPTED, &result);
         };

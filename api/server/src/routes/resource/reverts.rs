@@ -18,6 +18,10 @@ const WAIT_MAX: Duration = Duration::from_secs(8);
 /// the point at which it can be cancelled; a guest that is started then waits for its disks. Before that
 /// point, only the request's timeout limits the wait.
 pub(crate) async fn wait(call: &mut Call, volumes: &[ResourceId]) -> Result<(), Problem> {
+    if call.is_dry_run() {
+        return Ok(());
+    }
+
     let started = Instant::now();
     loop {
         have_not_failed(&call.state, volumes)?;

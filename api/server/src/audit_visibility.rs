@@ -7,15 +7,28 @@
 //! | an API token | the user who created or used it, auditors, administrators |
 //! | servers, join tokens, flavors, external networks | operators, auditors, administrators |
 //! | anything else in the city | auditors, administrators |
+//!
+//! The members of another project that an entry concerns, such as one in which a user gets a role, read only that project's part.
 
 use scp_api_core::authorize::{Action, Identity, Scope, authorize};
 use scp_backend::audit::AuditEntry;
-use scp_model::{Actor, Kind, ResourceKey, Subject, UserId};
+use scp_model::{Actor, Kind, ProjectId, ResourceKey, Subject, UserId};
+
+use crate::view::audit_diff::concerned_projects;
 
 pub(crate) fn is_visible(identity: &Identity, entry: &AuditEntry) -> bool {
+    is_fully_visible(identity, entry)
+        || concerned_projects(entry).into_iter().any(|project| may_read_project(identity, project))
+}
+
+pub(crate) fn may_read_project(identity: &Identity, project: ProjectId) -> bool {
+    authorize(identity, Action::AuditRead, Scope::Project(project)).is_ok()
+}
+
+pub(crate) fn is_fully_visible(identity: &Identity, entry: &AuditEntry) -> bool {
     let may = |action, scope| authorize(identity, action, scope).is_ok();
     match (entry.note.project, entry.note.subject) {
-        (Some(project), _) => may(Action::AuditRead, Scope::Project(project)),
+        (Some(project), _) => may_read_project(identity, project),
         (None, Subject::User(user)) if identity.user() == Some(user) => true,
         (None, Subject::ApiToken(_)) if identity.user().is_some_and(|user| is_by(user, entry)) => true,
         (None, subject) if is_of_machines(subject) => may(Action::NodeRead, Scope::City),

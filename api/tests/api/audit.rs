@@ -16,7 +16,7 @@ const ENTRIES: &[(&str, &[&str])] = &[
     ("read console log of vm web", &["admin", "auditor", "manager", "member", "reader"]),
     ("create project other", &["admin", "auditor", "stranger"]),
     ("cordon node n1", &["admin", "operator", "auditor"]),
-    ("create user member", &["admin", "auditor", "member"]),
+    ("create user member", &["admin", "auditor", "manager", "member", "reader"]),
     ("create user nobody", &["admin", "auditor", "nobody"]),
 ];
 

@@ -327,6 +327,13 @@ impl Nodes for TestCluster {
         let reply = match request {
             NodeRequest::GetConsoleLog(it) => it.reply(&format!("<html>{}", it.bytes_max).into_bytes()),
             NodeRequest::CheckAudit(it) => {
+                if matches!(self.contacts.lock().expect("no panic").get(&node), Some(Contact::Silent(_))) {
+                    return Err(ClusterError::NodeUnreachable {
+                        node,
+                        why: String::from("it is off").into(),
+                    });
+                }
+
                 let missing =
                     self.audit_gaps.lock().expect("no panic").get(&node).cloned().unwrap_or_default();
                 it.reply(&AuditCheck { files: 1, missing, ..AuditCheck::default() })

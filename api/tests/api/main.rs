@@ -7,6 +7,7 @@ mod apps;
 mod ask;
 mod assets;
 mod audit;
+mod audit_changes;
 mod audit_details;
 mod backup_targets;
 mod backups;

@@ -15,6 +15,7 @@
 //! A link holds a proposal as the log does, except for secrets and user data (`redact.rs`).
 
 mod anchors;
+mod diff;
 mod redact;
 mod routine;
 
@@ -44,6 +45,7 @@ use self::redact::Digester;
 pub(crate) use self::routine::is_routine;
 pub use self::{
     anchors::{AuditAnchors, RETENTION_MS},
+    diff::{AuditDiff, AuditSettings, AuditUser, AuditValues, AuditVm},
     redact::DIGEST_PREFIX,
 };
 use crate::State;
@@ -62,6 +64,9 @@ pub struct AuditNote {
     pub result: Result<(), Rejection>,
     #[serde(default, with = "Since::<3>")]
     pub previous: Option<AuditPrevious>,
+    /// What the command changed; `None` if it was rejected, or is an action instead of a change of settings.
+    #[serde(default, with = "Since::<5>")]
+    pub diff: Option<AuditDiff>,
 }
 
 /// The value that a command replaces, with digests in place of secrets. Readers derive the description of the
@@ -116,7 +121,7 @@ impl Chain {
 }
 
 impl AuditNote {
-    /// Builds a command's `AuditNote` before the command is applied. The result is filled in afterwards.
+    /// Builds a command's `AuditNote` before the command is applied. The result and the diff are filled in afterwards.
     pub(crate) fn before(state: &State, proposal: &Proposal) -> Self {
         let who = match proposal.actor {
             Actor::User(user, _) | Actor::Program { user, .. } => Subject::User(user),
@@ -151,6 +156,7 @@ impl AuditNote {
             project,
             result: Ok(()),
             previous: previous(state, proposal, command),
+            diff: None,
         }
     }
 }

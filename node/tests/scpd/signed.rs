@@ -24,6 +24,7 @@ fn said() -> signed::Said {
         kind: "volume_copy".into(),
         name: "register".into(),
         project: Some(reference("health")),
+        project_path: None,
         node: reference("n1"),
         zone: Some("town-hall".into()),
         country: "PT".into(),

@@ -70,6 +70,12 @@ export function projectName(id: string): string {
   return isAmbiguous ? `${project.department.name}/${project.name}` : project.name;
 }
 
+/** How a page names a project that an object refers to, which may be deleted or hidden. */
+export function projectLabel(project: Api["Reference"] | null | undefined): string {
+  if (!project) return "";
+  return projects().some((it) => it.id === project.id) ? projectName(project.id) : project.name;
+}
+
 const hasCityRole = (...roles: Api["CityRole"][]) =>
   viewer.get()?.me.city_roles.some((role) => role === "admin" || roles.includes(role)) ?? false;
 

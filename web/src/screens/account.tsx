@@ -1,5 +1,5 @@
 // The user's own login, and API tokens.
-import { may, projectName, projects, viewer } from "../api/access";
+import { may, projectLabel, projectName, projects, viewer } from "../api/access";
 import { send } from "../api/client";
 import { useLoad } from "../api/hooks";
 import type { Api } from "../api/types";
@@ -147,7 +147,8 @@ const createToken = () =>
 
 type Token = Api["ApiToken"];
 const limits = (it: Token) =>
-  [it.project?.name, it.role && word(it.role), it.read_only && t("Read-only")].filter(Boolean).join(", ") || t("None");
+  [projectLabel(it.project), it.role && word(it.role), it.read_only && t("Read-only")].filter(Boolean).join(", ") ||
+  t("None");
 
 const manages = (token: Token) => may.administer() || token.user.id === viewer.get()?.me.user;
 

@@ -1,5 +1,5 @@
 // What a VM is made from: images, sizes (flavors) and SSH keys (keypairs).
-import { may, projectName, projects } from "../api/access";
+import { may, projectLabel, projectName, projects } from "../api/access";
 import { call, get, send, upload, url } from "../api/client";
 import type { Api } from "../api/types";
 import { gibToMib, inProject, on, option, size } from "../forms/command";
@@ -127,7 +127,7 @@ export const images = screenOf<Api["Image"]>({
   columns: () => [
     [t("Size"), (it) => bytes(storedSize(it)), storedSize],
     [t("Visibility"), (it) => word(it.visibility)],
-    [t("Project"), (it) => it.project.name],
+    [t("Project"), (it) => projectLabel(it.project)],
   ],
   Notice: ({ item }) =>
     item.boot_obstacle ? (

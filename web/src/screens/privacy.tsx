@@ -1,5 +1,5 @@
 // Data protection: the record of processing, the countries' legal bases, and erasures.
-import { may } from "../api/access";
+import { may, projectLabel } from "../api/access";
 import { send } from "../api/client";
 import { useAll, useGet } from "../api/hooks";
 import type { Api } from "../api/types";
@@ -34,7 +34,7 @@ function Processing() {
       actions={[may.administer() && data && setController(data.controller)]}
       from={{ data: data?.activities, error }}
       columns={[
-        [t("Project"), (it) => <a href={href("projects", it.project.id, "policy")}>{it.project.name}</a>],
+        [t("Project"), (it) => <a href={href("projects", it.project.id, "policy")}>{projectLabel(it.project)}</a>],
         [t("Purposes"), (it) => it.purposes],
         [t("Legal basis"), (it) => it.legal_basis],
         [t("Classes of data"), (it) => it.data_classes.map(word).join(", ") || undefined],

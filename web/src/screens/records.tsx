@@ -1,6 +1,6 @@
 // What a data protection officer needs: where data is, the audit log, and events.
 import { useState } from "preact/hooks";
-import { may, scope } from "../api/access";
+import { may, projectLabel, scope } from "../api/access";
 import { getConfirmed, saveFile, send, url } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api } from "../api/types";
@@ -98,7 +98,7 @@ function Holdings({ holdings }: { holdings: Api["Holding"][] }) {
           ),
         ],
         [t("Kind"), (it) => word(it.kind)],
-        [t("Project"), (it) => it.project?.name],
+        [t("Project"), (it) => projectLabel(it.project)],
         [t("Server"), (it) => (it.outside ? <Said text={it.outside.place} /> : <Link to="servers" item={it.node} />)],
         [
           t("Location"),
@@ -120,11 +120,19 @@ function Holdings({ holdings }: { holdings: Api["Holding"][] }) {
   );
 }
 
+/** A position in a list, which returns to `first` whenever the filter changes. */
+function usePosition<T>(filter: object, first: T): [T, (position: T) => void] {
+  const key = JSON.stringify(filter);
+  const [stored, store] = useState({ key, position: first });
+  if (stored.key !== key) store({ key, position: first });
+  return [stored.key === key ? stored.position : first, (position) => store({ key, position })];
+}
+
 function Where({ siblings }: ScreenProps) {
   const [at, setAt] = useState("");
   const [search, setSearch] = useState("");
-  const [page, setPage] = useState(0);
   const query = { project: scope.get(), at };
+  const [page, setPage] = usePosition({ ...query, search }, 0);
   const where = useGet<Api["Where"]>(url("/v1/where", query));
   const found = where.data?.holdings.filter((it) => it.name.toLowerCase().includes(search.toLowerCase())) ?? [];
   const download = signedDownload("where", url("/v1/where/signed", { ...query, name: search }), (file) => [
@@ -135,10 +143,7 @@ function Where({ siblings }: ScreenProps) {
     file,
     inProject(query.project),
   ]);
-  const onSearch = (event: { currentTarget: HTMLInputElement }) => {
-    setSearch(event.currentTarget.value);
-    setPage(0);
-  };
+  const onSearch = (event: { currentTarget: HTMLInputElement }) => setSearch(event.currentTarget.value);
   return (
     <>
       <PageHeader title={t("Where is my data")} about={t("Every replica and backup, with its server and country.")}>
@@ -150,14 +155,14 @@ function Where({ siblings }: ScreenProps) {
         <TimeFilter label={t("At an earlier time")} onTime={setAt} />
       </div>
       <Loaded from={where}>
-        {({ holdings, warnings }) => (
+        {({ warnings }) => (
           <>
             {warnings?.map((text) => (
               <p key={text} class="notice warn">
                 <Said text={text} />
               </p>
             ))}
-            <Countries holdings={holdings} />
+            <Countries holdings={found} />
             <Holdings holdings={found.slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS)} />
           </>
         )}
@@ -165,6 +170,11 @@ function Where({ siblings }: ScreenProps) {
       <Pager page={page} hasNext={found.length > (page + 1) * PAGE_ROWS} onPage={setPage} />
     </>
   );
+}
+
+function CheckResult({ check }: { check: Api["AuditCheck"] }) {
+  if (!check.is_checked) return <span class="badge idle">{t("Not checked")}</span>;
+  return check.is_unchanged ? <span class="badge good">{t("Yes")}</span> : <span class="badge bad">{t("No")}</span>;
 }
 
 const checkAudit = () =>
@@ -187,10 +197,7 @@ const checkAudit = () =>
               t("Unchanged"),
               (it) => (
                 <>
-                  <span class={`badge ${it.is_unchanged ? "good" : "bad"}`}>
-                    {it.is_unchanged ? t("Yes") : t("No")}
-                  </span>{" "}
-                  <Said text={faults(it)} />
+                  <CheckResult check={it} /> <Said text={faults(it)} />
                 </>
               ),
             ],
@@ -222,7 +229,7 @@ const Entries = ({ entries }: { entries: Api["AuditEntry"][] }) => (
           </div>
         ),
       ],
-      [t("Project"), (it) => it.project && <span class="breaks">{it.project.name}</span>],
+      [t("Project"), (it) => it.project && <span class="breaks">{projectLabel(it.project)}</span>],
       [t("Address"), (it) => it.address && <code>{it.address}</code>],
     ]}
   />
@@ -230,13 +237,12 @@ const Entries = ({ entries }: { entries: Api["AuditEntry"][] }) => (
 
 function Audit({ siblings }: ScreenProps) {
   const [filter, setFilter] = useState({ user: "", object: "", since: "", nodes: false });
+  const change = (changed: Partial<typeof filter>) => setFilter({ ...filter, ...changed });
+  // Operators can choose a project whose entries they may not read.
+  const project = may.audit() || may.seeWorkloads(scope.get()) ? scope.get() : "";
+  const query = { ...filter, project };
   /** The `before` of each page after the first. */
-  const [cursors, setCursors] = useState<number[]>([]);
-  const change = (changed: Partial<typeof filter>) => {
-    setFilter({ ...filter, ...changed });
-    setCursors([]);
-  };
-  const query = { ...filter, project: scope.get() };
+  const [cursors, setCursors] = usePosition<number[]>(query, []);
   const list = useGet<Api["AuditList"]>(url("/v1/audit", { ...query, limit: PAGE_ROWS, before: cursors.at(-1) }));
   const download = signedDownload("audit", url("/v1/audit/signed", query), (file) => [
     "audit",

@@ -1,6 +1,6 @@
 // The trash.
 import { useState } from "preact/hooks";
-import { may, scope } from "../api/access";
+import { may, projectLabel, scope } from "../api/access";
 import { get, send, url } from "../api/client";
 import { useAll } from "../api/hooks";
 import type { Api } from "../api/types";
@@ -74,7 +74,7 @@ function Trash() {
               columns={[
                 [t("Name"), (it) => <strong>{it.name}</strong>],
                 [t("Kind"), (it) => word(it.kind)],
-                [t("Project"), (it) => it.project.name],
+                [t("Project"), (it) => projectLabel(it.project)],
                 [t("Size"), (it) => mib(it.size_mib)],
                 [t("Deleted"), (it) => <Ago time={it.deleted_at} />],
                 [t("Expires"), (it) => <Ago time={it.expires_at} />],

@@ -1,6 +1,6 @@
 // The city's operations, in the top bar. They run on servers, so a new tab shows those that a closed tab has started.
 import { useEffect, useRef } from "preact/hooks";
-import { may } from "../api/access";
+import { may, projectLabel } from "../api/access";
 import { ApiError, get, send, type Upload, uploads } from "../api/client";
 import { scan, useItems, useLoad } from "../api/hooks";
 import type { Api } from "../api/types";
@@ -64,7 +64,8 @@ function Row({ it }: { it: Operation }) {
         <span class={`badge ${tone}`}>{t(label)}</span>
       </p>
       <p class="hint">
-        {[it.project?.name, it.started_by].filter(Boolean).join(" · ")} · <Ago time={it.ended_at ?? it.started_at} />
+        {[projectLabel(it.project), it.started_by].filter(Boolean).join(" · ")} ·{" "}
+        <Ago time={it.ended_at ?? it.started_at} />
       </p>
       {it.phase === "running" && (
         <>

@@ -1,5 +1,7 @@
 // The search for pages, objects of all projects, and sections of the manual. Ctrl+K or / opens it.
+
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { projectLabel } from "../api/access";
 import { get, url } from "../api/client";
 import { useLoad, useSettled } from "../api/hooks";
 import type { Named, Page } from "../api/types";
@@ -57,7 +59,7 @@ async function findObjects(search: string): Promise<Hit[]> {
     if (next_page_token && !items.some((it) => it.name === search)) items.push(...(await list({ name: search })).items);
     return items.map((it) => ({
       title: it.name,
-      detail: [t(it.share ? "Shares" : title), it.project?.name].filter(Boolean).join(" · "),
+      detail: [t(it.share ? "Shares" : title), projectLabel(it.project)].filter(Boolean).join(" · "),
       href: href(it.share ? "shares" : route, it.id),
     }));
   });

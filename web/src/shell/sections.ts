@@ -108,7 +108,7 @@ export function visibleSections(): { title?: Label; entries: Entry[] }[] {
         ),
         entry("Other cities", "cities", cities),
         entry("Where is my data", "where", records && where, may.audit() && privacy),
-        entry("Audit log", "audit", records && audit, records && events),
+        entry("Audit log", "audit", (records || may.seeServers()) && audit, records && events),
         entry("Settings", "settings", may.operate() && citySettings),
       ],
     },

@@ -1,7 +1,7 @@
 // The list of a kind: search, order, selection, and the actions of its rows.
 import type { ComponentChildren } from "preact";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { projects, scope } from "../api/access";
+import { projectLabel, projects, scope } from "../api/access";
 import { url } from "../api/client";
 import { LIMIT_MAX, scan, useLoad, useSettled } from "../api/hooks";
 import type { Named } from "../api/types";
@@ -195,7 +195,7 @@ function columnsOf<T extends Named>(kind: Kind<T>): Column<T>[] {
       (it) => phaseOf(shownPhase(it.id, phase(it))).text,
     ],
     ...kind.columns(),
-    showsProject && [t("Project"), (it) => it.project?.name, (it) => it.project?.name],
+    showsProject && [t("Project"), (it) => projectLabel(it.project), (it) => projectLabel(it.project)],
     kind.path !== "nodes" && [
       t("Created"),
       (it) => <Ago time={it.created_at} />,

@@ -131,7 +131,7 @@ routes! {
     /// Disable TOTP: one's own, or as an administrator anybody's.
     disable_totp(user: &str = ID_OR_NAME): delete "/v1/users/{user}/totp" => 200: User, fn disable_totp();
 
-    /// The users of the city.
+    /// The users of the city. With `project`, those who have a role in that project, which its managers may list too.
     list_users(): get "/v1/users", query: ListQuery => 200: List<User>, fn list_users(query);
 
     /// One user.

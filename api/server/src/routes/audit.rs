@@ -17,7 +17,7 @@ use scp_backend::{
     requests::{CheckAudit, GetOldestAuditTime, QUICK, SLOW},
 };
 use scp_client::signed::{self, Said};
-use scp_model::{Actor, Command, NodeId, ProjectId, Rejection, Subject, Timestamp};
+use scp_model::{Actor, NodeId, ProjectId, Rejection, Subject, Timestamp};
 use scp_state::State;
 
 use crate::{
@@ -25,7 +25,10 @@ use crate::{
     audit_visibility::is_visible,
     body::Params,
     v1::{self, AUDIT_EXPORT_MAX, LIMIT_DEFAULT, LIMIT_MAX, Problem},
-    view,
+    view::{
+        self, ProjectPaths,
+        audit_diff::{Reader, concerned_projects},
+    },
 };
 
 /// Maximum number of deleted projects with the same name.
@@ -45,7 +48,7 @@ impl AuditFilter {
         let is_by_node = matches!(entry.proposal.actor, Actor::Node(_) | Actor::Leader(_));
         (self.nodes || !is_by_node)
             && (self.projects.is_empty()
-                || entry.note.project.is_some_and(|project| self.projects.contains(&project)))
+                || concerned_projects(entry).iter().any(|project| self.projects.contains(project)))
             && self.user.as_deref().is_none_or(|user| is_by(entry, user))
             && self.object.as_deref().is_none_or(|object| is_about(entry, object))
     }
@@ -57,23 +60,19 @@ enum Purpose {
     Export,
 }
 
+/// A name matches by any part, and an id only as a whole. `object` is in lower case.
 fn is_about(entry: &AuditEntry, object: &str) -> bool {
-    entry.note.name.as_ref().is_some_and(|name| name.as_str() == object) || entry.note.subject.id() == object
+    let name = entry.note.name.as_ref();
+    name.is_some_and(|name| name.as_str().to_lowercase().contains(object))
+        || entry.note.subject.id() == object
 }
 
 fn is_by(entry: &AuditEntry, user: &str) -> bool {
-    if let Command::RecordAttempt(record) = &entry.proposal.command
-        && record.who.as_deref() == Some(user)
-    {
-        return true;
-    }
-
-    match entry.proposal.actor {
-        Actor::User(id, _) | Actor::Program { user: id, .. } => {
-            entry.note.who.as_ref().is_some_and(|name| name.as_str() == user) || id.to_string() == user
-        }
+    let has_id = match entry.proposal.actor {
+        Actor::User(id, _) | Actor::Program { user: id, .. } => id.to_string() == user,
         Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => false,
-    }
+    };
+    has_id || view::audit::who(entry).to_lowercase().contains(user)
 }
 
 pub(crate) async fn list(call: Call, Params(query): Params<v1::AuditQuery>) -> Answer {
@@ -104,11 +103,11 @@ async fn search_entries(
     invalid.check(query.project.is_some() || !query.deleted, "deleted", "needs the name of a project");
     invalid.finish()?;
 
-    let ids = projects.iter().map(|(id, _)| *id).collect();
+    let ids: Vec<ProjectId> = projects.iter().map(|(id, _)| *id).collect();
     let wanted = AuditFilter {
-        projects: ids,
-        user: query.user.clone(),
-        object: query.object.clone(),
+        projects: ids.clone(),
+        user: query.user.as_deref().map(str::to_lowercase),
+        object: query.object.as_deref().map(str::to_lowercase),
         nodes: query.nodes,
     };
 
@@ -128,7 +127,9 @@ async fn search_entries(
     };
     let city = call.state.city.as_ref().ok_or_else(|| Problem::from(Rejection::NotInitialised))?;
 
-    let mut items = view::audit::entries(&call.state, &found.entries, |rejection| call.concealed(rejection));
+    let reader =
+        Reader { state: &call.state, identity: &call.identity, queried: &ids, paths: ProjectPaths::of(call) };
+    let mut items = view::audit::entries(&reader, &found.entries, |rejection| call.concealed(rejection));
     name_deleted_projects(&mut items, &projects);
     Ok(v1::AuditList {
         controller: call.state.residency.controller.clone(),
@@ -207,8 +208,8 @@ fn describe_filter(call: &Call, query: &v1::AuditQuery, projects: &[(ProjectId, 
     let projects: Vec<_> = projects.iter().map(|(id, name)| format!("{name} ({id})")).collect();
     let conditions = [
         (!projects.is_empty()).then(|| format!("project {}", projects.join(" or "))),
-        query.user.as_ref().map(|user| format!("user {user}")),
-        query.object.as_ref().map(|object| format!("object {object}")),
+        query.user.as_ref().map(|user| format!("user contains {user}")),
+        query.object.as_ref().map(|object| format!("object contains {object}")),
         query.since.as_ref().map(|since| format!("since {since}")),
         query.before.map(|before| format!("before entry {before}")),
         (!query.nodes).then(|| "without what servers do automatically".to_owned()),

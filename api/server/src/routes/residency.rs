@@ -267,6 +267,11 @@ pub(super) async fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Wher
         not_listed.push(format!("objects whose name does not contain {}", crate::problem::shown(&part)));
     }
 
+    let paths = view::ProjectPaths::of(call);
+    for holding in &mut holdings {
+        holding.project_path = holding.project.as_ref().and_then(|project| paths.path(&project.id));
+    }
+
     if holdings.len() > WHERE_ENTRIES_MAX {
         return Err(Problem::new(Code::TooLarge, format!("these are {} entries", holdings.len()))
             .remedy("Ask for one project at a time: scpctl where --project PROJECT"));

@@ -36,12 +36,15 @@ pub(super) fn find<'a>(call: &'a Call, text: &str) -> Result<&'a User, Problem> 
     visible.ok_or_else(|| Problem::not_found("user", text))
 }
 
-/// The part of a user that the caller may see. A project's manager sees who the user is, and their role
-/// there.
 pub(super) fn shown(call: &Call, id: UserId) -> Answer {
     let user = call.made(call.state.tenancy.users.get(&id))?;
+    call.one(Subject::User(id), &visible_part(call, user))
+}
+
+/// The part of a user that the caller may see. A project's manager sees who the user is, and their role there.
+fn visible_part(call: &Call, user: &User) -> v1::User {
     let mut view = view::user(&call.state, user);
-    if !call.allowed(Action::UserRead, Scope::User(id)) {
+    if !call.allowed(Action::UserRead, Scope::User(user.id)) {
         view.city_roles.clear();
         view.labels.clear();
         view.annotations = None;
@@ -55,7 +58,7 @@ pub(super) fn shown(call: &Call, id: UserId) -> Answer {
         });
     }
 
-    call.one(Subject::User(id), &view)
+    view
 }
 
 fn unchanged(id: UserId) -> UpdateUser {
@@ -105,12 +108,24 @@ fn check_new_password(invalid: &mut Invalid, password: &str) {
 }
 
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
-    call.may(Action::UserRead, Scope::City)?;
-    let filter: Filter<UserId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
+    let project = query.project.as_deref().map(|text| call.find_project(text)).transpose()?;
+    let project = project.map(|project| project.id);
+
+    // A manager sees who has a role in the project, but not their labels.
+    let is_manager =
+        project.is_some_and(|project| call.allowed(Action::GrantManage, Scope::Project(project)));
+    if !is_manager || query.label.is_some() {
+        call.may(Action::UserRead, Scope::City)?;
+    }
+
+    let filter: Filter<UserId, NoPhase> = Filter::new(&call, &query, ByProject::Yes)?;
     call.ok(&filter.page(
         &call.state.tenancy.users,
-        |user| filter.keeps(Subject::User(user.id), &user.name, None),
-        |user| view::user(&call.state, user),
+        |user| {
+            let granted = project.filter(|project| user.grants.contains_key(project));
+            filter.keeps(Subject::User(user.id), &user.name, granted)
+        },
+        |user| visible_part(&call, user),
     ))
 }
 

@@ -1,6 +1,6 @@
 //! Formats audit log entries as text.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use scp_api_core::view::project_reference;
 use scp_backend::{
@@ -9,7 +9,7 @@ use scp_backend::{
     countersign::shown,
 };
 use scp_model::{
-    Actor, Command, Rejection, Subject, Text,
+    Actor, Command, ProjectId, Rejection, Subject, Text,
     backup::vault::{VaultChange, VaultReport},
     command::{Access, Attempt, AuditConflict, RecordAccess, RecordAttempt},
     unit::sandbox::Power,
@@ -17,8 +17,13 @@ use scp_model::{
 use scp_operations::view as operation_view;
 use scp_state::State;
 
-use super::{audit_changes::changes, warnings::Warnings};
+use super::{
+    audit_changes::changes,
+    audit_diff::{Reader, changes_in, concerned_projects},
+    warnings::Warnings,
+};
 use crate::{
+    audit_visibility::{is_fully_visible, may_read_project},
     texts,
     v1::{self, AuditOutcome},
 };
@@ -26,14 +31,14 @@ use crate::{
 /// Converts audit entries, keeping their order. A failed access is shown with the outcome that a later entry
 /// records for it.
 pub(crate) fn entries(
-    state: &State,
+    reader: &Reader<'_>,
     newest_first: &[AuditEntry],
     concealed: impl Fn(Rejection) -> Rejection,
 ) -> Vec<v1::AuditEntry> {
     let mut failures = BTreeMap::new();
     let mut items = Vec::with_capacity(newest_first.len());
     for entry in newest_first {
-        let mut item = audit_entry(state, entry);
+        let mut item = audit_entry(reader, entry);
         (item.outcome, item.refused) = failures.remove(&entry.index).unwrap_or_else(|| {
             let (outcome, why) = outcome(entry, &concealed);
             (Some(outcome), why)
@@ -66,7 +71,7 @@ fn outcome(entry: &AuditEntry, concealed: impl Fn(Rejection) -> Rejection) -> (A
 }
 
 /// Converts an audit entry, without its outcome.
-fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
+fn audit_entry(reader: &Reader<'_>, entry: &AuditEntry) -> v1::AuditEntry {
     let AuditEntry { index, proposal, note, hash } = entry;
     let subject = note.subject;
     let command = &proposal.command;
@@ -83,6 +88,15 @@ fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
         Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => None,
     };
 
+    let mut projects = concerned_projects(entry);
+    projects.retain(|project| may_read_project(reader.identity, *project));
+    let project = shown_project(reader, entry, &projects);
+    let lines = if is_fully_visible(reader.identity, entry) {
+        changes(reader, entry)
+    } else {
+        changes_in(reader, entry, &projects)
+    };
+
     v1::AuditEntry {
         index: *index,
         time: proposal.time.into(),
@@ -97,22 +111,34 @@ fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
                 format!("{} Keystone {}{name}", verb(command), change.key)
             }
             Command::RecordAttempt(attempt) => attempted(attempt),
-            _ => match changes(state, command, note.previous.as_ref()).join(", ") {
+            _ => match lines.join(", ") {
                 changes if changes.is_empty() => format!("{} {on}", verb(command)),
                 changes => format!("{} {on}: {changes}", verb(command)),
             },
         },
         subject: v1::Subject { kind: subject.kind().to_owned(), id: subject.id() },
-        project: note.project.map(|project| match &note.name {
+        project_path: project.and_then(|project| reader.paths.path(&project.to_string())),
+        project: project.map(|project| match &note.name {
             Some(name) if subject == Subject::Project(project) => {
                 v1::Reference { id: project.to_string(), name: name.to_string() }
             }
-            _ => project_reference(state, project),
+            _ => project_reference(reader.state, project),
         }),
         refused: None,
         outcome: None,
         hash: Some(hash.to_string()),
     }
+}
+
+/// Chooses among the projects that an entry concerns: the queried one, the object's owner, or the only one.
+fn shown_project(
+    reader: &Reader<'_>,
+    entry: &AuditEntry,
+    projects: &BTreeSet<ProjectId>,
+) -> Option<ProjectId> {
+    let mut preferred = reader.queried.iter().chain(&entry.note.project);
+    let only = if projects.len() == 1 { projects.first() } else { None };
+    preferred.find(|project| projects.contains(*project)).or(only).copied()
 }
 
 fn attempted(record: &RecordAttempt) -> String {
@@ -130,7 +156,7 @@ fn attempted(record: &RecordAttempt) -> String {
     }
 }
 
-fn who(entry: &AuditEntry) -> String {
+pub(crate) fn who(entry: &AuditEntry) -> String {
     if let Command::RecordAttempt(attempt) = &entry.proposal.command
         && let Some(who) = &attempt.who
     {
@@ -373,6 +399,7 @@ pub(crate) fn audit_check(
     };
     v1::AuditCheck {
         node,
+        is_checked: files > 0 || !changed.is_empty(),
         is_unchanged: changed.is_empty() && files > 0,
         oldest_at: oldest.map(Into::into),
         entries,

@@ -2,21 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use scp_api_core::view::project_reference;
+use scp_backend::audit::AuditEntry;
 use scp_model::{
     Command, ProjectId,
     app::settings::AppSettings,
     command::{Amend, CreateApiToken, ImageChange, UpdateUser},
-    resource::Spec,
+    resource::{Spec, annotation::AnnotationChange, label::Labels},
     tenancy::{CityRole, ProjectRole},
 };
 use scp_state::{
     State,
-    audit::{AuditPrevious, DIGEST_PREFIX},
+    audit::{AuditDiff, AuditPrevious, DIGEST_PREFIX},
 };
 use serde::Serialize;
 use serde_json::Value;
 
+use super::audit_diff::{self, Reader, unamended};
 use crate::v1;
 
 /// Maximum number of changes listed for one entry. Further ones are only counted.
@@ -24,16 +25,40 @@ const CHANGES_MAX: usize = 20;
 /// Maximum length of a value that is shown. A longer one, such as a certificate, is omitted.
 const VALUE_BYTES_MAX: usize = 200;
 
-pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditPrevious>) -> Vec<String> {
-    let all = match (command, previous) {
-        (Command::Amend(amend), _) => amended(state, amend, previous),
+/// What an entry changed, or else what its command requested.
+pub(super) fn changes(reader: &Reader<'_>, entry: &AuditEntry) -> Vec<String> {
+    let command = unamended(&entry.proposal.command);
+    let values = match &entry.note.diff {
+        Some(AuditDiff::Nothing) => return vec!["nothing changed".to_owned()],
+        Some(AuditDiff::Changed { old, new }) => Some((old, new)),
+        None => None,
+    };
+
+    let recorded =
+        values.and_then(|(old, new)| audit_diff::changes(reader, command, &old.settings, &new.settings));
+    let mut all = recorded.unwrap_or_else(|| requested(reader, command, entry.note.previous.as_ref()));
+
+    if let Command::Amend(amend) = &entry.proposal.command {
+        all.extend(labels(amend, values.map(|(old, _)| &old.labels)));
+        all.extend(amend.annotations.iter().flat_map(|change| annotations(change)));
+        if amend.protects {
+            all.push("protect".to_owned());
+        }
+    }
+    shortened(all)
+}
+
+/// Describes a command whose entry has no diff: an action, a rejected command, or one from below level 5.
+fn requested(reader: &Reader<'_>, command: &Command, previous: Option<&AuditPrevious>) -> Vec<String> {
+    let state = reader.state;
+    match (command, previous) {
         (Command::CreateUser(create), _) => {
-            let grants = create.grants.iter().map(|(project, role)| grant(state, *project, Some(*role)));
+            let grants = create.grants.iter().map(|(project, role)| grant(reader, *project, Some(*role)));
             city_roles(&BTreeSet::new(), &create.city_roles).into_iter().chain(grants).collect()
         }
-        (Command::UpdateUser(change), _) => user(state, change, previous),
+        (Command::UpdateUser(change), _) => user(reader, change, previous),
         (Command::ChangeLogins(change), _) => super::providers::changes(state, change),
-        (Command::CreateApiToken(create), _) => api_token(state, create),
+        (Command::CreateApiToken(create), _) => api_token(reader, create),
         (Command::ChangeResource(change), Some(AuditPrevious::Spec(before))) => {
             let before = variant_content(before).unwrap_or_default();
             let after = variant_content(&change.spec).unwrap_or_default();
@@ -41,6 +66,9 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
         }
         (Command::CreateResource(create), _) => match &create.spec {
             Spec::AppSettings(settings) => compared(&json(&AppSettings::default()), &json(settings)),
+            Spec::Alert(alert) => {
+                compared(&Value::Null, &serde_json::json!({ "address": alert.address, "relay": alert.relay }))
+            }
             _ => Vec::new(),
         },
         (Command::ReplaceAuthority(change), _) => {
@@ -85,7 +113,7 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
         (Command::ChangeVm(change), _) => {
             let name = change.name.iter().map(|name| format!("name = {name}"));
             let flavor = change.size.iter().map(|size| format!("flavor = {}", size.flavor));
-            name.chain(flavor).collect()
+            name.chain(flavor).chain(compared(&Value::Null, &json(&change.hardware))).collect()
         }
         (Command::ChangeImage(command), _) => {
             let is_setting = |change: &&ImageChange| {
@@ -97,9 +125,13 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
             let theirs = change.witness.theirs;
             vec![format!("its entry {} has the hash {}", theirs.index, theirs.hash)]
         }
+        (Command::SetController(change), _) => compared(&Value::Null, &json(change)),
+        (Command::HoldEvacuation(hold), _) => vec![format!("{} s", hold.duration_ms / 1000)],
+        (Command::RestoreFromTrash(restore), _) => {
+            restore.name.iter().map(|name| format!("name = {name}")).collect()
+        }
         _ => approval(state, command),
-    };
-    shortened(all)
+    }
 }
 
 fn approval(state: &State, command: &Command) -> Vec<String> {
@@ -128,57 +160,88 @@ fn shortened(mut all: Vec<String>) -> Vec<String> {
     all
 }
 
-fn amended(state: &State, amend: &Amend, previous: Option<&AuditPrevious>) -> Vec<String> {
-    let mut all = amend.command.as_ref().map(|command| changes(state, command, previous)).unwrap_or_default();
-    all.extend(amend.labels.iter().map(|(key, value)| match value {
-        Some(value) => format!("label {key} = {value}"),
-        None => format!("remove label {key}"),
-    }));
-    if amend.protects {
-        all.push("protect".to_owned());
+fn labels(amend: &Amend, before: Option<&Labels>) -> Vec<String> {
+    let lines = amend.labels.iter().filter_map(|(key, new)| {
+        let old = before.and_then(|labels| labels.get(key));
+        if before.is_some() && old == new.as_ref() {
+            return None;
+        }
+
+        let was = old.map(|old| format!(" (was {old})")).unwrap_or_default();
+        Some(match new {
+            Some(new) => format!("label {key} = {new}{was}"),
+            None => format!("remove label {key}{was}"),
+        })
+    });
+    lines.collect()
+}
+
+/// Names the annotations that a command sets. Their values are user data, of which an entry has only digests.
+fn annotations(change: &AnnotationChange) -> Vec<String> {
+    let mut all = Vec::new();
+    all.extend(change.display_name.iter().map(|name| format!("display name = {name:?}")));
+    for (is_requested, line) in [
+        (change.description.is_some(), "set description"),
+        (change.clears_metadata, "clear metadata"),
+        (change.clears_tags, "clear tags"),
+    ] {
+        if is_requested {
+            all.push(line.to_owned());
+        }
+    }
+
+    for (key, value) in change.metadata.iter().chain(&change.attributes) {
+        all.push(format!("{} {key:?}", if value.is_some() { "set" } else { "remove" }));
+    }
+    for (tag, is_added) in &change.tags {
+        all.push(format!("{} tag {tag:?}", if *is_added { "add" } else { "remove" }));
     }
     all
 }
 
-fn user(state: &State, update: &UpdateUser, previous: Option<&AuditPrevious>) -> Vec<String> {
+fn user(reader: &Reader<'_>, update: &UpdateUser, previous: Option<&AuditPrevious>) -> Vec<String> {
     let mut all = match (&update.city_roles, previous) {
         (None, _) => Vec::new(),
         (Some(roles), Some(AuditPrevious::CityRoles(before))) => city_roles(before, roles),
         (Some(roles), _) => vec![format!("city roles = {}", listed(roles.iter().map(role_name), ","))],
     };
-    all.extend(update.grants.iter().map(|(project, role)| grant(state, *project, *role)));
+    all.extend(update.grants.iter().map(|(project, role)| grant(reader, *project, *role)));
     all.extend(update.enabled.map(|enabled| if enabled { "enable" } else { "disable" }.to_owned()));
-
-    match update.password_hash {
-        Some(_) => all.push("set password".into()),
-        None if update.revoke_tokens => all.push("revoke all tokens".to_owned()),
-        None => {}
-    }
-
+    all.extend(compared(&Value::Null, &json(&update.person)));
+    all.extend(credentials(update));
     all
 }
 
-fn city_roles(before: &BTreeSet<CityRole>, after: &BTreeSet<CityRole>) -> Vec<String> {
+pub(super) fn credentials(update: &UpdateUser) -> Option<String> {
+    match update.password_hash {
+        Some(_) => Some("set password".to_owned()),
+        None if update.revoke_tokens => Some("revoke all tokens".to_owned()),
+        None => None,
+    }
+}
+
+pub(super) fn city_roles(before: &BTreeSet<CityRole>, after: &BTreeSet<CityRole>) -> Vec<String> {
     let granted = after.difference(before).map(|role| format!("grant city role {}", role_name(role)));
     let revoked = before.difference(after).map(|role| format!("revoke city role {}", role_name(role)));
     granted.chain(revoked).collect()
 }
 
-fn grant(state: &State, project: ProjectId, role: Option<ProjectRole>) -> String {
-    let project = project_reference(state, project).name;
+pub(super) fn grant(reader: &Reader<'_>, project: ProjectId, role: Option<ProjectRole>) -> String {
+    let project = reader.paths.name(reader.state, project);
     match role {
         Some(role) => format!("grant role {} in project {project}", role_name(role)),
         None => format!("revoke role in project {project}"),
     }
 }
 
-fn api_token(state: &State, token: &CreateApiToken) -> Vec<String> {
+fn api_token(reader: &Reader<'_>, token: &CreateApiToken) -> Vec<String> {
+    let state = reader.state;
     let owner =
         state.tenancy.users.get(&token.user).map_or(token.user.to_string(), |user| user.name.to_string());
 
     let mut lines = vec![format!("user = {owner}")];
     if let Some(project) = token.limits.project {
-        lines.push(format!("project = {}", project_reference(state, project).name));
+        lines.push(format!("project = {}", reader.paths.name(state, project)));
     }
     if let Some(role) = token.limits.role {
         lines.push(format!("role = {}", role_name(role)));
@@ -192,7 +255,7 @@ fn api_token(state: &State, token: &CreateApiToken) -> Vec<String> {
     lines
 }
 
-fn role_name(role: impl std::fmt::Debug) -> String {
+pub(super) fn role_name(role: impl std::fmt::Debug) -> String {
     format!("{role:?}").to_lowercase()
 }
 
@@ -206,11 +269,11 @@ fn json(value: &impl Serialize) -> Value {
 }
 
 /// The content of an enum's variant, which is serialised as a JSON object whose only key is the variant's name.
-fn variant_content(value: &impl Serialize) -> Option<Value> {
+pub(super) fn variant_content(value: &impl Serialize) -> Option<Value> {
     json(value).as_object()?.values().next().cloned()
 }
 
-fn compared(before: &Value, after: &Value) -> Vec<String> {
+pub(super) fn compared(before: &Value, after: &Value) -> Vec<String> {
     let mut all = Vec::new();
     compare("", before, after, &mut all);
     all
@@ -236,6 +299,10 @@ fn compare(path: &str, before: &Value, after: &Value, all: &mut Vec<String>) {
         && !is_bytes(before)
         && !is_bytes(after)
     {
+        if old_items.iter().all(|item| new_items.contains(item)) && old_items.len() == new_items.len() {
+            all.push(format!("reorder {path}"));
+        }
+
         let describe = |item: &Value| shown(item).unwrap_or_else(|| "an item".into());
         for added in new_items.iter().filter(|item| !old_items.contains(item)) {
             all.push(format!("add {} to {path}", describe(added)));
@@ -246,9 +313,13 @@ fn compare(path: &str, before: &Value, after: &Value, all: &mut Vec<String>) {
         return;
     }
 
+    // A removed object or list may have the bytes of a key inside.
+    let has_old_value = !is_nested(before) && !before.is_array() && before.as_str() != Some("");
     all.push(match (shown(before), shown(after)) {
+        (Some(old), _) if after.is_null() && has_old_value => format!("remove {path} (was {old})"),
         _ if after.is_null() => format!("remove {path}"),
-        (Some(old), Some(new)) if !before.is_null() => format!("{path} = {new} (was {old})"),
+        (Some(old), Some(new)) if old == new => format!("set login or options of {path}"),
+        (Some(old), Some(new)) if has_old_value => format!("{path} = {new} (was {old})"),
         (_, Some(new)) => format!("{path} = {new}"),
         (_, None) => format!("set {path}"),
     });

@@ -9,6 +9,7 @@ mod app_service;
 pub(crate) mod approvals;
 pub(crate) mod audit;
 mod audit_changes;
+pub(crate) mod audit_diff;
 pub(crate) mod backup_catalog;
 pub(crate) mod backup_targets;
 mod backups;
@@ -57,7 +58,7 @@ pub(crate) use self::{
     app_service::{app_services, instance_of_services},
     event::event,
     federation::countries_in,
-    namesakes::Namesakes,
+    namesakes::{Namesakes, ProjectPaths},
     node::{applicant, join_token, node, phase as node_phase},
     outside::ending_transfers,
     redundancy::exposed,

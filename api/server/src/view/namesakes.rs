@@ -5,7 +5,11 @@ use std::{
     fmt::Display,
 };
 
-use scp_api_core::view::Names;
+use scp_api_core::{
+    authorize::{Action, Scope},
+    call::Call,
+    view::{Names, project_reference},
+};
 use scp_model::{Kind, Name, ProjectId, Subject, Text, texts as terms};
 use scp_state::State;
 
@@ -86,6 +90,32 @@ fn project_labels(state: &State, is_visible: impl Fn(ProjectId) -> bool) -> BTre
         (project.id, if is_repeated { project.id.to_string() } else { project.name.to_string() })
     });
     labels.collect()
+}
+
+/// `DEPARTMENT/PROJECT` for each project that has a namesake among those that a caller sees, by the project's id.
+pub(crate) struct ProjectPaths(BTreeMap<String, String>);
+
+impl ProjectPaths {
+    pub(crate) fn of(call: &Call) -> Self {
+        let state = &call.state;
+        let labels =
+            project_labels(state, |project| call.allowed(Action::ProjectRead, Scope::Project(project)));
+        let paths = labels.into_iter().filter_map(|(id, label)| {
+            let project = state.tenancy.projects.get(&id).filter(|project| project.name.as_str() != label)?;
+            let department = state.name_of(Subject::Department(project.department))?;
+            Some((id.to_string(), format!("{department}/{}", project.name)))
+        });
+        Self(paths.collect())
+    }
+
+    pub(crate) fn path(&self, id: &str) -> Option<String> {
+        self.0.get(id).cloned()
+    }
+
+    /// How a sentence names a project.
+    pub(super) fn name(&self, state: &State, id: ProjectId) -> String {
+        self.path(&id.to_string()).unwrap_or_else(|| project_reference(state, id).name)
+    }
 }
 
 /// How the status refers to objects for one caller.

@@ -59,6 +59,7 @@ fn entry(state: &State, number: u64, copy: &OutsideCopy, period: &Period) -> v1:
         kind: copy.content.word().into(),
         name: copy.name.to_string(),
         project,
+        project_path: None,
         node: v1::Reference { id, name },
         zone: None,
         country: copy.country.map_or_else(|| v1::COUNTRY_UNKNOWN.into(), |country| country.to_string()),

@@ -220,6 +220,7 @@ fn entry(state: &State, holding: Holding, held: &Held, location: Location, at: T
         kind: holding.word().into(),
         name: held.name.to_string(),
         project: held.project.map(|project| project_reference(state, project)),
+        project_path: None,
         node: v1::Reference { id: String::new(), name: String::new() },
         zone: None,
         country: location.country.to_string(),

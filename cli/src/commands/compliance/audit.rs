@@ -31,10 +31,10 @@ pub enum Command {
 /// Which entries.
 #[derive(Debug, clap::Args)]
 pub struct AuditFilter {
-    /// Only what this user did
+    /// Only what users did whose name contains this text
     #[arg(long, value_name = "USER")]
     user: Option<String>,
-    /// Only entries about the object with this name or id
+    /// Only entries about objects whose name contains this text, or with this id
     #[arg(long, value_name = "NAME")]
     object: Option<String>,
     /// Only from then on: a day, or a time as in 2026-06-30T12:00:00Z
@@ -236,6 +236,11 @@ async fn newest(app: &App, mut query: v1::AuditQuery, count: u64) -> Result<v1::
     Ok(all)
 }
 
+/// How a table names a project: with its department if it has a namesake.
+pub fn project_name<'a>(project: Option<&'a v1::Reference>, path: Option<&'a str>) -> Option<&'a str> {
+    path.or(project.map(|project| project.name.as_str()))
+}
+
 fn rows(entries: &[v1::AuditEntry]) -> String {
     table(
         ["ENTRY", "TIME", "WHO", "FROM", "WHAT", "PROJECT", "RESULT"],
@@ -249,7 +254,9 @@ fn rows(entries: &[v1::AuditEntry]) -> String {
                 },
                 entry.address.clone().unwrap_or_default(),
                 entry.what.clone(),
-                entry.project.as_ref().map(|project| project.name.clone()).unwrap_or_default(),
+                project_name(entry.project.as_ref(), entry.project_path.as_deref())
+                    .unwrap_or_default()
+                    .to_owned(),
                 match (entry.outcome, &entry.refused) {
                     (Some(AuditOutcome::Failed), Some(why)) => format!("failed: {why}"),
                     (_, Some(why)) => format!("refused: {why}"),
@@ -274,7 +281,9 @@ async fn verify(args: &Verify, app: &App) -> Result<()> {
             .iter()
             .for_each(|gap| app.out.talk(format!("{node} never had {gap}; other nodes may.")));
         if let Some(why) = &check.trouble {
-            app.out.talk(format!("{node} keeps no entries at the moment: {why}"));
+            let state =
+                if is_unchecked(check) { "was not checked" } else { "keeps no entries at the moment" };
+            app.out.talk(format!("{node} {state}: {why}"));
         }
     }
 
@@ -283,7 +292,9 @@ async fn verify(args: &Verify, app: &App) -> Result<()> {
         .iter()
         .for_each(|countersignature| app.out.talk(describe_countersignature(countersignature)));
 
-    if let Some(bad) = checks.items.iter().find(|check| !check.is_unchanged) {
+    // A changed log matters more than one that was not checked.
+    let changed = checks.items.iter().find(|check| !check.changed.is_empty());
+    if let Some(bad) = changed.or_else(|| checks.items.iter().find(|check| is_unchecked(check))) {
         return Err(fault(bad));
     }
 
@@ -301,13 +312,18 @@ async fn verify(args: &Verify, app: &App) -> Result<()> {
     }
 }
 
+/// Does not read `is_checked`, which release 0.4 does not send.
+fn is_unchecked(check: &v1::AuditCheck) -> bool {
+    !check.is_unchanged && check.changed.is_empty()
+}
+
 fn describe_checks(checks: &[v1::AuditCheck]) -> String {
     table(
         ["NODE", "ENTRIES", "FROM", "TO", "RESULT", "OLDEST ENTRY"],
         checks.iter().map(|check| {
             let result = match check.changed.len() {
                 0 if check.is_unchanged => "unchanged".into(),
-                0 => "not verified".into(),
+                0 => "not checked".into(),
                 places => format!("changed in {}", count(places, "place")),
             };
 
@@ -328,7 +344,7 @@ fn fault(check: &v1::AuditCheck) -> CliError {
     let node = &check.node.name;
     let Some(first) = check.changed.first() else {
         let why = check.trouble.clone().unwrap_or_else(|| "it has no files".into());
-        return CliError::failed(format!("the audit log of {node} could not be verified"))
+        return CliError::failed(format!("the audit log of {node} was not checked"))
             .because(why)
             .remedy("ask the others: scpctl audit verify --all-nodes");
     };

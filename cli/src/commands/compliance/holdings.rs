@@ -260,7 +260,9 @@ fn rows(holdings: &[v1::Holding]) -> String {
         ["PROJECT", "WHAT", "NAME", "NODE", "COUNTRY", "LAW", "SINCE", "UNTIL", "OUTSIDE"],
         holdings.iter().map(|holding| {
             [
-                holding.project.as_ref().map_or_else(|| "(city)".into(), |project| project.name.clone()),
+                audit::project_name(holding.project.as_ref(), holding.project_path.as_deref())
+                    .unwrap_or("(city)")
+                    .to_owned(),
                 format!("{}{}", kind(&holding.kind), if holding.in_trash { " (trash)" } else { "" }),
                 holding.name.clone(),
                 holding.node.name.clone(),

@@ -60,7 +60,7 @@ pub use self::vm::connect::{default_group, derived_id, root_volume_id};
 use crate::{
     State,
     approvals::unamended,
-    audit::{AuditNote, Audited, Chain, is_routine, redacted},
+    audit::{AuditDiff, AuditNote, AuditValues, Audited, Chain, is_routine, redacted},
     invariants, limits,
 };
 
@@ -174,6 +174,7 @@ impl State {
             if scp_mutant::on("clock-not-monotonic") { proposal.time } else { self.time.max(proposal.time) };
 
         let note = AuditNote::before(self, proposal);
+        let old_values = AuditValues::read(self, &proposal.command);
         let level = self.level;
         let chain = Chain { head: self.audit_head, covers_notes: self.level >= Level::RESOURCES };
 
@@ -207,8 +208,12 @@ impl State {
         // Extend the audit chain, unless this is the servers' routine work.
         let is_routine =
             level >= Level::FOURTH && result.is_ok() && events.is_empty() && is_routine(proposal);
+        let diff = match old_values {
+            Some(old) if result.is_ok() => AuditDiff::after(old, self, &proposal.command, &events),
+            Some(_) | None => None,
+        };
         let audit = (!is_routine).then(|| {
-            let note = scp_codec::to_payload(&AuditNote { result: result.clone(), ..note });
+            let note = scp_codec::to_payload(&AuditNote { result: result.clone(), diff, ..note });
             let redacted = redacted(level, proposal);
             let link =
                 chain.link(index, redacted.as_deref().unwrap_or(payload), note.expect("a note encodes"));

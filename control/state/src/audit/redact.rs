@@ -5,6 +5,8 @@
 //! | any | TOTP secrets, wrapped keys, a directory entry's blob, an identity provider's secret, the hash of a guest's password, UEFI and TPM state, an operation's parameters and texts, a backup target's credentials and errors, the database logins that a node has seen | empty |
 //! | 3 | user data, annotations, variables, shell commands, passwords and their hashes, keys, URLs with logins | a digest |
 //! | 4 | the URLs of the mail relay and of mirrors | the URL without its login, and a digest |
+//! | 5 | the same URLs, and an alert's relay | the same, with the option `tls` |
+//! | 5 | an alert's address | a mail address as it is; a webhook's host, and a digest |
 //!
 //! The first row occurs only in commands of level 3 and above. The chain hashes the result, so these rules are a stored format: once a level
 //! is released, a new rule for its commands needs the next level.
@@ -205,6 +207,15 @@ impl Digester {
             Spec::Certificate(certificate) => {
                 certificate.issued.iter_mut().for_each(|issued| self.text(&mut issued.key))
             }
+            Spec::Alert(alert) if self.level >= Level::FIFTH => {
+                if !alert.address.starts_with("mailto:") {
+                    // A webhook's path is often its password.
+                    let url = without_login(&alert.address);
+                    let origin: Vec<&str> = url.split('/').take(3).collect();
+                    self.labelled(&origin.join("/"), &mut alert.address);
+                }
+                alert.relay.iter_mut().for_each(|url| self.url(url));
+            }
             Spec::Alert(alert) => {
                 // A webhook's URL is often its password.
                 self.text(&mut alert.address);
@@ -276,13 +287,25 @@ impl Digester {
         }
     }
 
-    /// Redacts a URL. From level 4 on, its destination stays readable.
+    /// Redacts a URL. From level 4 on, its destination stays readable, and from level 5 on its choice of TLS.
     fn url(self, url: &mut String) {
-        if self.level >= Level::FOURTH {
-            *url = format!("{} {}", without_login(url), self.short(url.as_bytes()))
-        } else {
-            self.text(url)
+        if self.level < Level::FOURTH {
+            return self.text(url);
         }
+
+        let mut readable = without_login(url);
+        if self.level >= Level::FIFTH {
+            let place = url.rsplit('@').next().unwrap_or_default();
+            if let Some(option) = place.split(['?', '&']).skip(1).find(|option| option.starts_with("tls=")) {
+                readable = format!("{readable}?{option}");
+            }
+        }
+        self.labelled(&readable, url);
+    }
+
+    /// Replaces a secret with its readable part and its digest.
+    fn labelled(self, readable: &str, secret: &mut String) {
+        *secret = format!("{} {}", readable, self.short(secret.as_bytes()));
     }
 
     fn annotations(self, change: &mut AnnotationChange) {

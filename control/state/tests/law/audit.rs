@@ -8,8 +8,12 @@ use scp_model::{
         TotpSecret,
         directory::{Blob, Entry, EntryKind, StoredPolicy},
     },
+    units::Overcommit,
 };
-use scp_state::State;
+use scp_state::{
+    State,
+    audit::{AuditDiff, AuditNote, AuditSettings},
+};
 
 use crate::support::World;
 
@@ -81,4 +85,33 @@ fn user_data_becomes_a_digest_only_when_no_older_release_computes_the_chain() {
     assert!(is_verbatim(&mut world, "create-vm old user-data=4000 size=1/32/1"));
     world.run("update-node a protocol=3\n raise-level");
     assert!(!is_verbatim(&mut world, "create-vm new user-data=4000 size=1/32/1"));
+}
+
+/// Runs `script`, and returns the diff in the audit note of its last command.
+fn diff(world: &mut World, script: &str) -> Option<AuditDiff> {
+    let mut state = world.state.clone();
+    world.run(script);
+    let (index, proposal) = world.log.last().expect("the script has a command");
+    let audited = state.apply(*index, proposal).audit.expect("a new request");
+    scp_codec::from_payload::<AuditNote>(&audited.note).expect("a note").diff
+}
+
+#[test]
+fn a_note_has_old_and_new_values_only_when_no_older_release_computes_the_chain() {
+    let mut world = World::new();
+    world.run("init\n update-node a protocol=4\n raise-level");
+    assert_eq!(diff(&mut world, "overcommit vcpus=200 memory=100 disk=100"), None);
+
+    world.run("update-node a protocol=5\n raise-level");
+    assert_eq!(diff(&mut world, "overcommit vcpus=200 memory=100 disk=100"), Some(AuditDiff::Nothing));
+    assert_eq!(diff(&mut world, "overcommit vcpus=400 memory=100 disk=9999"), None, "it is rejected");
+
+    let Some(AuditDiff::Changed { old, new }) = diff(&mut world, "overcommit vcpus=300 memory=100 disk=100")
+    else {
+        panic!("the ratio changed");
+    };
+    let ratio = |vcpus_percent| {
+        AuditSettings::Overcommit(Overcommit { vcpus_percent, memory_percent: 100, disk_percent: 100 })
+    };
+    assert_eq!((old.settings, new.settings), (ratio(200), ratio(300)));
 }

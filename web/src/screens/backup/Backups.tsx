@@ -1,6 +1,6 @@
 // The section Backups: the targets, and the last backup and test restore of every service.
 import { useState } from "preact/hooks";
-import { may, scope } from "../../api/access";
+import { may, projectLabel, scope } from "../../api/access";
 import { url } from "../../api/client";
 import { useAll } from "../../api/hooks";
 import { t } from "../../i18n";
@@ -56,7 +56,7 @@ function Services({ all }: { all: Saved[] }) {
             ),
           ],
           [t("Kind"), (it) => word(it.kind)],
-          [t("Project"), (it) => it.project.name],
+          [t("Project"), (it) => projectLabel(it.project)],
           [t("Last backup"), (it) => <LastBackup of={it} />],
           [t("Last test restore"), (it) => <LastProof of={it} />],
           may.write() && ["", (it) => <ActionButton action={next(it)} look="small" />],

@@ -1,4 +1,5 @@
 // The list of backup targets, and the page of one.
+import { projectLabel } from "../../api/access";
 import { useAll, useGet } from "../../api/hooks";
 import { t } from "../../i18n";
 import { bytes, country, duration } from "../../i18n/format";
@@ -75,7 +76,7 @@ function Notices({ target: { hold, paused, warnings = [], left_out, run, saves_a
     <>
       {run.failures.map((it) => notice("bad", it, t("Failed")))}
       {warnings.concat(hold && !paused ? hold : []).map((it) => notice("warn", it))}
-      {left_out.map((it) => notice("warn", it.why, `${t("Not backed up")} (${it.project.name})`))}
+      {left_out.map((it) => notice("warn", it.why, `${t("Not backed up")} (${projectLabel(it.project)})`))}
       {omitted.concat(saves_audit_log ? [] : t("Audit log")).map((it) => notice("warn", it, t("Not backed up")))}
       {run.pending > (run.blocked ?? 0) && !hold && !paused && (
         <div class="notice busy" role="status">

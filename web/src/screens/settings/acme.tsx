@@ -1,5 +1,5 @@
 // Automatic certificates: the CA, its account, DNS updates, and the projects' names.
-import { projectName } from "../../api/access";
+import { projectLabel, projectName } from "../../api/access";
 import type { Api } from "../../api/types";
 import { option } from "../../forms/command";
 import { editing, setting } from "../../forms/edit";
@@ -89,7 +89,7 @@ export function AcmeSettings({ now }: SettingsProps) {
           from={{ data: Object.entries(now.acme_names ?? {}) }}
           columns={[
             [t("Host name"), ([name]) => <code>{name}</code>],
-            [t("Project"), ([, project]) => project.name],
+            [t("Project"), ([, project]) => projectLabel(project)],
           ]}
           rowActions={([name]) => [
             removal(name, loses, [APP_SETTINGS, `--acme-name=${name}=`], () =>

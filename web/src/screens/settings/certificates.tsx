@@ -1,4 +1,5 @@
 // The certificates of the applications' domain, of single host names and of the console.
+import { projectLabel } from "../../api/access";
 import { send } from "../../api/client";
 import { useItems } from "../../api/hooks";
 import type { Api } from "../../api/types";
@@ -98,7 +99,7 @@ function rowsOf(now: Now, all: Api["CertificateResource"][]): Row[] {
     { ...wildcard, remove: (wildcard.acme || !!wildcard.issued) && remove },
     ...all.map((it) => ({
       ...it,
-      user: it.project?.name ?? t("Console"),
+      user: projectLabel(it.project) || t("Console"),
       remove: it.project
         ? removal(it.host, loses, on("certificate delete", it), () => send("DELETE", `/v1/certificates/${it.id}`))
         : removal(it.host, loses, ["certificate", "console", "--remove"], () =>

@@ -19,10 +19,10 @@ pub struct AuditQuery {
     /// `project` means the deleted projects of that name, even if another project has the name now.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deleted: bool,
-    /// Only actions of this user (id, or the user's name at that time).
+    /// Only actions of this user (id, or a part of the user's name at that time, ignoring case).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// Only entries about this object (its id, or its name at that time).
+    /// Only entries about this object (its id, or a part of its name at that time, ignoring case).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object: Option<String>,
     /// Only actions at or after this time (RFC 3339).
@@ -60,9 +60,12 @@ pub struct AuditEntry {
     /// `change user ana: grant city role admin`.
     pub what: String,
     pub subject: Subject,
-    /// The project concerned, by its current name; absent for the city.
+    /// The project concerned, by its current name; absent for the city. Of several, it is the queried one or the owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Reference>,
+    /// `DEPARTMENT/PROJECT`, if the caller sees another project of the same name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project_path: Option<String>,
     /// Why the request was refused or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
@@ -180,6 +183,9 @@ pub struct AuditCheckQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditCheck {
     pub node: Reference,
+    /// The node answered and read its files. Otherwise `is_unchanged` is false without a fault, and `trouble` has the reason.
+    #[serde(default)]
+    pub is_checked: bool,
     /// Every entry matches what was applied, and is in its place.
     pub is_unchanged: bool,
     pub entries: u64,

@@ -148,6 +148,9 @@ pub struct Holding {
     /// The owning project; absent for the city's own data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Reference>,
+    /// `DEPARTMENT/PROJECT`, if the caller sees another project of the same name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project_path: Option<String>,
     /// Empty for a transfer or an export.
     pub node: Reference,
     /// The server's zone: a rack, a room or a site.

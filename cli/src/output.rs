@@ -1,11 +1,15 @@
 //! Output: data on stdout, messages on stderr. Data is a table for people, or the API's JSON for programs.
 
-use std::io::{IsTerminal, Write};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{IsTerminal, Write},
+};
 
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, presets};
 pub use scp_client::health::{count, duration_ms};
 pub use scp_client::shell::quoted;
+use scp_client::v1::Reference;
 pub use scp_workflow::text::{bytes, clean, mib};
 use serde::Serialize;
 
@@ -21,6 +25,26 @@ pub enum Format {
     Table,
     /// The API's JSON, stable within a major version.
     Json,
+}
+
+/// How a table names the projects of its rows. Namesakes get their ids, which `--project` takes too.
+pub struct ProjectNames<'a> {
+    ids: BTreeMap<&'a str, BTreeSet<&'a str>>,
+}
+
+impl<'a> ProjectNames<'a> {
+    pub fn among(projects: impl Iterator<Item = &'a Reference>) -> Self {
+        let mut ids: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for project in projects {
+            ids.entry(project.name.as_str()).or_default().insert(project.id.as_str());
+        }
+        Self { ids }
+    }
+
+    pub fn of(&self, project: &Reference) -> String {
+        let has_namesake = self.ids.get(project.name.as_str()).is_some_and(|ids| ids.len() > 1);
+        if has_namesake { project.id.clone() } else { project.name.clone() }
+    }
 }
 
 /// A command's output destination.
@@ -133,6 +157,14 @@ fn finish(table: &mut comfy_table::Table) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_table_tells_projects_of_one_name_apart() {
+        let rows = [("1", "roads"), ("2", "roads"), ("3", "water"), ("3", "water")];
+        let rows = rows.map(|(id, name)| Reference { id: id.into(), name: name.into() });
+        let projects = ProjectNames::among(rows.iter());
+        assert_eq!(rows.each_ref().map(|row| projects.of(row)), ["1", "2", "water", "water"]);
+    }
 
     #[test]
     fn a_table_is_aligned_and_has_no_trailing_blanks() {

@@ -12,7 +12,7 @@ use crate::{
     app::App,
     commands::{object::label, resource, vm::snapshot},
     error::Result,
-    output::{bytes, duration_ms, table},
+    output::{ProjectNames, bytes, duration_ms, table},
     terminal,
 };
 
@@ -122,6 +122,7 @@ fn print<T: Serialize>(
 }
 
 fn service_rows(services: &[ServiceBackups]) -> String {
+    let projects = ProjectNames::among(services.iter().map(|service| &service.project));
     let rows = services.iter().map(|service| {
         let note = match (&service.failure, &service.proof_failure) {
             _ if service.deleted => format!("deleted; id {}", service.id),
@@ -133,7 +134,7 @@ fn service_rows(services: &[ServiceBackups]) -> String {
         [
             service.kind.clone(),
             service.name.clone(),
-            service.project.name.clone(),
+            projects.of(&service.project),
             service.last_backup.as_ref().map_or_else(|| "never".into(), |backup| backup.at.to_string()),
             service.proven_at.map_or_else(|| "never".into(), |at| at.to_string()),
             service.proof_duration_ms.map(duration_ms).unwrap_or_default(),

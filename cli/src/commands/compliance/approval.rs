@@ -5,7 +5,7 @@ use scp_client::v1::{self, ApprovalStatus};
 use crate::{
     app::App,
     error::Result,
-    output::{fields, table},
+    output::{ProjectNames, fields, table},
     quantity,
 };
 
@@ -157,9 +157,10 @@ fn show(approval: &v1::Approval) -> String {
 }
 
 fn rows(all: &[v1::Approval]) -> String {
+    let projects = ProjectNames::among(all.iter().filter_map(|approval| approval.project.as_ref()));
     let row = |approval: &v1::Approval| {
         let project =
-            approval.project.as_ref().map_or_else(|| "(city)".into(), |project| project.name.clone());
+            approval.project.as_ref().map_or_else(|| "(city)".into(), |project| projects.of(project));
         let requester = approval.requester.clone();
 
         let what = approval.what.clone();

@@ -23,7 +23,7 @@ use crate::{
     download,
     error::{CliError, Exit, Result},
     files,
-    output::{bytes, fields, table},
+    output::{ProjectNames, bytes, fields, table},
     wait, writer,
 };
 
@@ -464,6 +464,7 @@ fn replica(replica: &v1::Replica) -> String {
 }
 
 fn rows(images: &[v1::Image]) -> String {
+    let projects = ProjectNames::among(images.iter().map(|image| &image.project));
     table(
         ["NAME", "PHASE", "FORMAT", "SIZE", "DISK", "VISIBLE", "REPLICAS", "PROJECT", "ID"],
         images.iter().map(|image| {
@@ -475,7 +476,7 @@ fn rows(images: &[v1::Image]) -> String {
                 bytes(image.virtual_size_bytes),
                 visibility(image.visibility).into(),
                 format!("{}/{}", image.replicas_held, image.replicas_wanted),
-                image.project.name.clone(),
+                projects.of(&image.project),
                 image.id.clone(),
             ]
         }),

@@ -7,7 +7,7 @@ use crate::{
     app::App,
     commands::{resource, vm},
     error::{CliError, Result},
-    output::{count, mib, table},
+    output::{ProjectNames, count, mib, table},
     quantity, terminal, wait,
 };
 
@@ -286,6 +286,7 @@ fn describe_entries(entries: &[TrashEntry]) -> String {
 }
 
 fn rows(entries: &[TrashEntry]) -> String {
+    let projects = ProjectNames::among(entries.iter().map(|entry| &entry.project));
     table(
         ["NAME", "KIND", "SIZE", "DELETED", "EXPIRES", "PROJECT", "ID"],
         entries.iter().map(|entry| {
@@ -295,7 +296,7 @@ fn rows(entries: &[TrashEntry]) -> String {
                 mib(entry.size_mib),
                 entry.deleted_at.to_string(),
                 entry.expires_at.to_string(),
-                entry.project.name.clone(),
+                projects.of(&entry.project),
                 entry.id.clone(),
             ]
         }),

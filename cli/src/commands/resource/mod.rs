@@ -33,7 +33,7 @@ use crate::{
         label,
     },
     error::Result,
-    output::{fields, table},
+    output::{ProjectNames, fields, table},
     wait,
 };
 
@@ -237,12 +237,13 @@ async fn taken_up(app: &App, vm: Option<&str>) -> Result<()> {
 }
 
 pub fn rows<T: Shown>(all: &[Resource<T>]) -> String {
+    let projects = ProjectNames::among(all.iter().filter_map(|resource| resource.project.as_ref()));
     let [first, second, third] = T::COLUMNS;
     table(
         ["NAME", first, second, third, "PROJECT", "ID"],
         all.iter().map(|resource| {
             let [first, second, third] = resource.spec.columns();
-            let project = resource.project.as_ref().map(|project| project.name.clone()).unwrap_or_default();
+            let project = resource.project.as_ref().map(|project| projects.of(project)).unwrap_or_default();
             [resource.name.clone(), first, second, third, project, resource.id.clone()]
         }),
     )

@@ -10,7 +10,7 @@ use crate::{
     commands::object::label,
     contexts,
     error::{CliError, Result},
-    output::{fields, table},
+    output::{ProjectNames, fields, table},
     sshkey,
 };
 
@@ -145,13 +145,14 @@ fn generate(path: &Path, name: &str) -> Result<String> {
 }
 
 fn rows(keypairs: &[v1::Keypair]) -> String {
+    let projects = ProjectNames::among(keypairs.iter().map(|keypair| &keypair.project));
     table(
         ["NAME", "FINGERPRINT", "PROJECT", "ID"],
         keypairs.iter().map(|keypair| {
             [
                 keypair.name.clone(),
                 keypair.fingerprint.clone(),
-                keypair.project.name.clone(),
+                projects.of(&keypair.project),
                 keypair.id.clone(),
             ]
         }),

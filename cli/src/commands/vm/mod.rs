@@ -21,7 +21,7 @@ use crate::{
     app::App,
     commands::object::{deletion, label},
     error::{CliError, Exit, Result},
-    output::{bytes, count, duration_ms, fields, mib, table},
+    output::{ProjectNames, bytes, count, duration_ms, fields, mib, table},
     wait,
 };
 
@@ -333,6 +333,7 @@ fn phase_since(vm: &v1::Vm) -> String {
 }
 
 pub fn rows(vms: &[v1::Vm]) -> String {
+    let projects = ProjectNames::among(vms.iter().map(|vm| &vm.project));
     table(
         ["NAME", "PHASE", "NODE", "FLAVOR", "IMAGE", "PROJECT", "ID", "ADDRESS"],
         vms.iter().map(|vm| {
@@ -345,7 +346,7 @@ pub fn rows(vms: &[v1::Vm]) -> String {
                 vm.node.as_ref().map(|node| node.name.clone()).unwrap_or_default(),
                 format!("{}{pending}", vm.flavor),
                 vm.image.name.clone(),
-                vm.project.name.clone(),
+                projects.of(&vm.project),
                 vm.id.clone(),
                 vm.floating_ip.as_ref().or(vm.addresses.first()).cloned().unwrap_or_default(),
             ]

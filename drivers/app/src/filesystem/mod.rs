@@ -14,6 +14,7 @@ pub(crate) mod growth;
 pub(crate) mod kept_root;
 mod node;
 pub(crate) mod plain;
+mod shell;
 mod unpacked;
 pub(crate) mod volumes;
 pub(crate) mod written;
@@ -157,7 +158,7 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
     let has_node_root = !is_image && added_root.is_none();
     create_directories(&root, &system, administrator)?;
 
-    let binds = if has_node_root { link_node(&paths, &root)? } else { lend_msmtp(&root)? };
+    let mut binds = if has_node_root { link_node(&paths, &root)? } else { lend_msmtp(&root)? };
     write_etc(spec, &system, image.as_ref())?;
 
     if is_image {
@@ -180,6 +181,14 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
 
     let platform = Tree::without_links(&root_dir.join(relative(PLATFORM_DIR)?), None)?;
     let programs = Tree::rooted(if has_node_root { Path::new("/") } else { &root_dir }, None)?;
+    if shell::needs_bash(order, &programs) {
+        if has_node_root {
+            binds.push(shell::bash_of_node());
+        } else {
+            shell::link_bash(&root).context("cannot make bash the shell")?;
+        }
+    }
+
     let root_image = added_root.map(|dir| read_json::<ImageConfig>(&dir.join("config.json"))).transpose()?;
     let mut filesystem = Filesystem {
         root,

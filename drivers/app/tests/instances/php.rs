@@ -19,6 +19,7 @@ use crate::node::{App, Node, id, sh, until};
 
 crate::tests!(
     php_sees_https_and_the_client_and_obeys_htaccess,
+    variables_reach_apache_and_tasks_exactly,
     static_files_are_served_below_a_prefix_and_with_inner_tls,
     a_broken_page_fails_the_instance_with_its_cause,
     databases_and_own_host_names_answer_in_the_sandbox,
@@ -70,6 +71,21 @@ async fn php_sees_https_and_the_client_and_obeys_htaccess() {
         assert_eq!(app.status(path).await, status, "{path}");
     }
     node.logged(&app, "a line").await;
+}
+
+async fn variables_reach_apache_and_tasks_exactly() {
+    let node = Node::new();
+    let page =
+        "<?php echo json_encode(array_map('getenv', ['MAIL-FROM', 'database.default.hostname', 'KEY']));";
+    let mut app = node.app(Runtime::Php, &[("index.php", page)]);
+    let variables = [("MAIL-FROM", "a@example.org"), ("database.default.hostname", "db"), ("KEY", " a\nb ")];
+    app.order.env.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    node.start(&app).await;
+
+    let expected = r#"["a@example.org","db"," a\nb "]"#;
+    assert_eq!(app.get("/").await, format!("{expected} 200"));
+    // The second shell stands for those that npm and scripts start.
+    assert_eq!(node.output(&app, "sh -c 'php index.php; echo'").await, expected);
 }
 
 async fn static_files_are_served_below_a_prefix_and_with_inner_tls() {

@@ -117,12 +117,17 @@ impl Out {
 
 /// Formats columns without borders, which suits `grep` and `awk`.
 pub fn table<const N: usize>(headers: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    table_of(headers.to_vec(), rows.into_iter().map(Vec::from))
+}
+
+/// Like [`table`], for columns that depend on the data.
+pub fn table_of(headers: Vec<&str>, rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut table = comfy_table::Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(headers);
 
     for row in rows {
-        table.add_row(row.map(|cell| {
+        table.add_row(row.into_iter().map(|cell| {
             let cell = clean(&cell).replace('\n', " ");
             if cell.is_empty() { "-".into() } else { cell }
         }));

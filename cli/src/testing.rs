@@ -24,6 +24,7 @@ pub fn vm(name: &str, phase: v1::VmPhase) -> v1::Vm {
         node: Some(reference("n1")),
         node_down: false,
         blocked: None,
+        verdict: None,
         epoch: Some(42),
         placed_at: Some(time()),
         flavor: "small".into(),

@@ -92,7 +92,7 @@ fn a_vm_is_created_waited_for_listed_and_deleted() {
 
     let table = place.run("vm list").ok().out;
     let lines: Vec<_> = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>()).collect();
-    assert_eq!(lines[0], ["NAME", "PHASE", "NODE", "FLAVOR", "IMAGE", "PROJECT", "ID", "ADDRESS"]);
+    assert_eq!(lines[0], ["NAME", "PHASE", "NODE", "FLAVOR", "IMAGE", "PROJECT", "ID", "ADDRESS", "VERDICT"]);
     assert_eq!(lines[1][..6], ["web", "running", "n1", "small", "debian", "default"]);
     let list = place.run("vm list --output json").ok().json();
     assert_eq!((&list[0]["name"], &list[0]["phase"]), (&json!("web"), &json!("running")));

@@ -1,6 +1,6 @@
 //! The city's status as one node sees it: the response to `GET /v1/status`, and the source of alerts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use scp_api_core::{
     probes::{Prober, plan},
@@ -55,16 +55,7 @@ pub(crate) async fn status(
     audience: Audience,
 ) -> v1::Status {
     let state = &state.without_restores();
-    let in_grace = view::in_grace(state, cluster.now());
-    let servers_there = async {
-        match in_grace.is_empty() {
-            true => BTreeSet::new(),
-            false => cluster.servers_there(in_grace).await,
-        }
-    };
-
-    // Run both concurrently, because each waits for unresponsive nodes.
-    let (contacts, servers_there) = futures::join!(cluster.contacts(), servers_there);
+    let (contacts, servers_there) = reachable(cluster, state).await;
     let Audience { projects, names, recency } = audience;
     let is_visible = |project: Option<ProjectId>| {
         projects.as_ref().is_none_or(|own| project.is_some_and(|project| own.contains(&project)))
@@ -105,6 +96,23 @@ pub(crate) async fn status(
 
     let quorum = quorum(&agreement, &seen, reading);
     view::status(state, &agreement, quorum, seen)
+}
+
+/// Returns which nodes respond, and which of those that are down still have a reachable machine.
+pub(crate) async fn reachable(
+    cluster: &dyn Cluster,
+    state: &State,
+) -> (BTreeMap<NodeId, Contact>, BTreeSet<NodeId>) {
+    let in_grace = view::in_grace(state, cluster.now());
+    let servers_there = async {
+        match in_grace.is_empty() {
+            true => BTreeSet::new(),
+            false => cluster.servers_there(in_grace).await,
+        }
+    };
+
+    // Run both concurrently, because each waits for unresponsive nodes.
+    futures::join!(cluster.contacts(), servers_there)
 }
 
 /// Determines whether this node can be sure that the city has a quorum. It cannot if its state was last

@@ -27,7 +27,7 @@ const SHOP: [(&str, &str); 2] = [
     ("shop/scp.toml", "shared = [\"uploads\"]\n[env]\nTOKEN = \"s3cret\"\n"),
 ];
 
-fn zip(files: &[(&str, &str)]) -> Vec<u8> {
+pub fn zip(files: &[(&str, &str)]) -> Vec<u8> {
     let mut archive = ZipWriter::new(Cursor::new(Vec::new()));
     for (name, text) in files {
         archive.start_file(*name, SimpleFileOptions::default()).expect("memory takes it");
@@ -36,7 +36,7 @@ fn zip(files: &[(&str, &str)]) -> Vec<u8> {
     archive.finish().expect("memory takes it").into_inner()
 }
 
-async fn city() -> FakeCity {
+pub async fn city() -> FakeCity {
     let city = FakeCity::new().await;
     let runtimes = [(Runtime::Static, "1".into()), (Runtime::Php, "8.2".into())].into();
     report(&city, Report::AppSupport(AppSupport { runtimes, serves_shares: true, ..AppSupport::default() }));
@@ -44,12 +44,12 @@ async fn city() -> FakeCity {
     city
 }
 
-async fn upload(city: &FakeCity, user: &str, file_name: &str, bytes: Vec<u8>) -> Reply {
+pub async fn upload(city: &FakeCity, user: &str, file_name: &str, bytes: Vec<u8>) -> Reply {
     let ask = city.by(user, Method::POST, &format!("/v1/packages?project=default&file_name={file_name}"));
     ask.header("content-length", &bytes.len().to_string()).body("application/zip", bytes).send().await
 }
 
-fn target(staged: &Value) -> String {
+pub fn target(staged: &Value) -> String {
     format!("/v1/packages/{}/deploy", staged["id"].as_str().expect("an id"))
 }
 

@@ -22,7 +22,7 @@ use crate::{
     status::{is_silent, stale_with_names, three},
 };
 
-fn set_probes(city: &FakeCity, outcome: fn(&Target) -> Option<Outcome>) {
+pub fn set_probes(city: &FakeCity, outcome: fn(&Target) -> Option<Outcome>) {
     *city.cluster.probes.lock().expect("no panic") = outcome;
 }
 
@@ -32,7 +32,7 @@ async fn assert_begins(city: &FakeCity, expected: &str) {
 }
 
 /// Creates the VM `web`, and reports that its guest runs.
-async fn run_vm(city: &FakeCity) {
+pub async fn run_vm(city: &FakeCity) {
     let id = city.vm("web").await;
     city.place(&id);
 
@@ -46,7 +46,7 @@ async fn run_vm(city: &FakeCity) {
 }
 
 /// An application on the first node, with a database on the second.
-async fn shop() -> (FakeCity, [NodeId; 3]) {
+pub async fn shop() -> (FakeCity, [NodeId; 3]) {
     let (city, nodes) = three().await;
     apps::report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
 

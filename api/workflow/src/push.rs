@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub use self::claims::{
-    Claimed, ProjectData, TakeOver, asks_for_take_over, inherited_rule_warning, share_owner,
+    Claimed, ExpectedApp, ProjectData, TakeOver, asks_for_take_over, inherited_rule_warning, share_owner,
 };
 use crate::{
     Error, Exit, Host, Result,
@@ -35,6 +35,9 @@ use crate::{
 pub struct AppPush {
     pub name: String,
     pub project: Option<String>,
+    /// Refuses the push unless `name` is free, or is that of one particular application.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expects: Option<ExpectedApp>,
     /// The network of a new application.
     pub network: Option<String>,
     pub databases: Vec<PushDatabase>,
@@ -173,6 +176,11 @@ pub(crate) async fn run(push: &AppPush, host: &dyn Host) -> Result<Pushed> {
             return Err(Error::not_found(format!("{} was deleted meanwhile", push.name)));
         }
         existing => {
+            if let Some(expected) = &push.expects {
+                let checked = expected.check(&push.name, existing.as_ref());
+                checked.map_err(|why| Error::new(Exit::Refused, "name_taken", why))?;
+            }
+
             let app = release(push, existing.as_ref(), host).await?;
             let before = existing.as_ref().map(|existing| &existing.spec);
             inherited_rule_warning(before, &push.change, &app)

@@ -7,6 +7,8 @@ scp_model::catalogue! {
     third_server_prevents_that() = "A third server prevents that";
     before_you_switch_one_off() = "Otherwise, before you switch one off";
 
+    application_exists_already(name) = "the application {name} exists already";
+    application_is_not_expected_one(name) = "the application that was to get this release was deleted, or is not called {name}";
     namesake_of_other_app(kind, name, app) = "the {kind} {name} exists, with the data of an earlier or other application {app}";
     namesake_not_created_for_app(kind, name) = "the {kind} {name} exists, and was not created for this application";
     app_inherits_staff_rule(name) = "{name} is staff-only, because it has the data of a staff-only application. To open it to everybody";

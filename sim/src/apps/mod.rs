@@ -88,7 +88,14 @@ impl Applications {
             0..24 => self.change(rng, app),
             24..32 => {
                 let command = (*rng.pick(&["true", "true", "false"])).into();
-                Command::RunTask(Box::new(RunTask { app, id, command, is_terminal: false, service: None }))
+                Command::RunTask(Box::new(RunTask {
+                    app,
+                    id,
+                    command,
+                    is_terminal: false,
+                    service: None,
+                    cron: None,
+                }))
             }
             32..34 => Command::CancelTask(CancelTask { app, task: rng.between(1, 3) }),
             34 => Command::MoveToTrash(MoveToTrash::new(subject)),

@@ -68,6 +68,7 @@ pub struct Client {
     batcher: Arc<Batcher>,
     token: Option<Arc<str>>,
     consistency: Consistency,
+    wants_verdicts: bool,
     deadline: Duration,
     quorum_deadline: Duration,
     attempt_timeout_min: Duration,
@@ -203,6 +204,7 @@ impl Client {
             batcher: Arc::default(),
             token: None,
             consistency,
+            wants_verdicts: false,
             deadline: DEADLINE_DEFAULT,
             quorum_deadline: Duration::MAX,
             attempt_timeout_min: Duration::ZERO,
@@ -223,6 +225,12 @@ impl Client {
     /// Maximum age of the state from which the last response was read; 0 unless it was a stale read.
     pub fn last_age_ms(&self) -> u64 {
         self.shared.age_ms.load(Ordering::Relaxed)
+    }
+
+    /// Makes reads of services return their verdicts. Such a read waits for probes, which can take seconds.
+    pub fn with_verdicts(mut self) -> Self {
+        self.wants_verdicts = true;
+        self.with_slow_answers()
     }
 
     /// Sets the consistency of reads.

@@ -337,6 +337,9 @@ impl Client {
         if let Some(city) = &self.city {
             request = request.header(v1::CITY, &**city);
         }
+        if self.wants_verdicts {
+            request = request.header(v1::VERDICTS, "true");
+        }
 
         match self.consistency {
             Consistency::Linearizable => request,

@@ -85,6 +85,10 @@ pub const LEADER: &str = "x-scp-leader";
 /// same.
 pub const CONSISTENCY: &str = "x-scp-consistency";
 
+/// The header that adds their `verdict` to the services in a response to GET, if its value is `true`. It is no query
+/// parameter, because release 0.4 refuses those that it does not know.
+pub const VERDICTS: &str = "x-scp-verdicts";
+
 /// Labels to set. A label with no value or an empty one is removed.
 pub type LabelsSet = BTreeMap<String, Option<String>>;
 

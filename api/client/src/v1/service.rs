@@ -144,6 +144,30 @@ pub struct ProbeResult {
     pub answers: bool,
 }
 
+/// A service's verdict as `GET /v1/status` has it, with the changes that have not taken effect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ServiceVerdict {
+    #[serde(flatten)]
+    pub result: ProbeResult,
+    pub pending: Vec<PendingChange>,
+}
+
+/// A change that was accepted, and that the service's clients do not see yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PendingChange {
+    /// The application's `next_release` is being deployed.
+    Release,
+    /// The application is stopped, and its `next_release` is deployed when it starts.
+    ReleaseAtStart,
+    /// The VM has `resources_until_start`, and gets `resources` at its next start.
+    SizeAtStart,
+    /// The database's `upgrade` is in progress.
+    Upgrade,
+    /// The data of the share or of the VM's disks is being restored.
+    Restore,
+}
+
 impl ProbeResult {
     /// Whether somebody who waits for the service to answer has to go on waiting.
     pub fn is_awaited(&self) -> bool {

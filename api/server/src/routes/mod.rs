@@ -57,6 +57,7 @@ mod tunnels;
 mod upload;
 mod user;
 mod vault;
+mod verdicts;
 mod vm;
 pub mod vm_control;
 mod vm_import;

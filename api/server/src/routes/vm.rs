@@ -1,6 +1,6 @@
 //! Virtual machines.
 
-use axum::extract::Path;
+use axum::{extract::Path, http::HeaderMap};
 use scp_api_core::{
     authorize::{Action, Scope},
     call::{Answer, Call},
@@ -30,7 +30,7 @@ use crate::{
     v1, view,
 };
 
-pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
+pub(crate) async fn list(call: Call, headers: HeaderMap, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<VmId, v1::VmPhase> = Filter::new(&call, &query, ByProject::Yes)?;
     let keep = |vm: &Vm| {
         filter.keeps(Subject::Vm(vm.id), &vm.spec.name, Some(vm.spec.project))
@@ -40,6 +40,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
 
     let mut page = filter.page_of(&call.state, &call.state.compute.vms, keep, |vm| view::vm(&call.state, vm));
     super::probe::mark_blocked(&call, &mut page.items).await;
+    super::verdicts::add_to_vms(&call, &headers, &mut page.items).await;
     call.ok(&page)
 }
 
@@ -47,10 +48,16 @@ fn shown(call: &Call, vm: VmId) -> Answer {
     call.one(Subject::Vm(vm), &view::vm(&call.state, call.made(call.state.compute.vms.get(&vm))?))
 }
 
-pub(crate) async fn show(call: Call, Path(vm): Path<String>, Params(query): Params<v1::OneQuery>) -> Answer {
+pub(crate) async fn show(
+    call: Call,
+    headers: HeaderMap,
+    Path(vm): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     let mut shown = view::vm(&call.state, vm);
     super::probe::mark_blocked(&call, std::slice::from_mut(&mut shown)).await;
+    super::verdicts::add_to_vms(&call, &headers, std::slice::from_mut(&mut shown)).await;
     call.one(Subject::Vm(vm.id), &shown)
 }
 

@@ -120,6 +120,12 @@ scp_model::catalogue! {
     for_mail_webhook_called_directly() = "is for mail; a webhook is called directly";
 
     platform_sets_port() = "the platform sets PORT";
+    shell_sets_variable(name) = "the shell that starts the process sets {name}; choose another name";
+    schedule_never_runs() = "never runs, because none of its months has such a day";
+    application_has_no_job(name) = "the application has no cron job {name}";
+    job_has_own_command() = "cannot be combined with a command, a terminal or a service";
+    balancer_is_idle() = "it has no listener, or none of its members is meant to be running";
+    paused_by_user() = "a user has paused it";
     not_one_own_routes(route) = "{route} is not one of its own routes";
 
     application_not_deployed_too_few(what) = "the application was not deployed: too few servers have the capacity for {what}";
@@ -128,7 +134,9 @@ scp_model::catalogue! {
     have_administrator_add_server() = "Have an administrator add a server";
 
     needed_for_dump() = "is needed for a dump";
-    application_exists_already(name) = "the application {name} exists already";
+    database_would_not_be_new(name) = "the application would get the existing database {name}; choose that one, or create another database first";
+    new_database_needs_engine() = "needs mysql or postgres as the database";
+    expects_new_and_existing() = "cannot be combined with create_only";
 
     data_admits_different_staff(source) = "it would get the data of {source}, which admits other staff";
     state_staff_rule() = "State the rule with --staff-group, --staff-network or --no-staff-only";

@@ -58,6 +58,7 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
         node: vm.placement.map(|placement| node_reference(state, placement.node)),
         node_down: node.is_some_and(|node| !node.is_up()),
         blocked: None,
+        verdict: None,
         epoch: vm.placement.map(|placement| placement.epoch.0),
         placed_at: vm.placement.map(|placement| placement.since.into()),
         flavor: spec.flavor.to_string(),

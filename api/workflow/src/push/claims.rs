@@ -13,7 +13,9 @@ use scp_client::{
     v1::{self, Database, LastApp, Resource, ResourceKind, Volume},
 };
 use scp_formats::push::{Owner, is_numbered, numbered};
-use scp_model::texts as terms;
+use scp_model::{Text, texts as terms};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::AppPush;
 use crate::{Error, Exit, Host, Result, texts};
@@ -23,6 +25,29 @@ use crate::{Error, Exit, Host, Result, texts};
 const UNFINISHED_LABEL: &str = "scp-push";
 const TAKE_OVER_REMEDY: &str =
     "add --take-over to use that data, or --take-over=false to leave it and start empty";
+
+/// The application that a push expects under its name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ExpectedApp {
+    /// No application has the name.
+    New,
+    /// The application with this id has it.
+    Existing(String),
+}
+
+impl ExpectedApp {
+    /// Checks the application that has the name now.
+    pub fn check(&self, name: &str, found: Option<&Resource<v1::App>>) -> std::result::Result<(), Text> {
+        match self {
+            Self::New if found.is_some() => Err(texts::application_exists_already(&name)),
+            Self::Existing(id) if found.is_none_or(|app| app.id != *id) => {
+                Err(texts::application_is_not_expected_one(&name))
+            }
+            Self::New | Self::Existing(_) => Ok(()),
+        }
+    }
+}
 
 /// A volume or database of the project.
 struct Existing {

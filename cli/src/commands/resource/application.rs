@@ -26,15 +26,12 @@ pub use scp_workflow::wait::rollout;
 
 use self::change::Named;
 pub use self::transfer::save_to;
-use super::{
-    Verb, run as run_verb,
-    verdict::{self, WithVerdict},
-};
+use super::{Verb, run as run_verb};
 use crate::{
     app::App,
     commands::vm::explain,
     error::{CliError, Result},
-    output::{Format, clean},
+    output::clean,
 };
 
 /// A deployed application. Not to be confused with [`App`], the context of `scpctl`'s commands.
@@ -125,9 +122,6 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Push(args) => push::run(args, app).await,
         Command::Analyse(args) => analyse::run(args, app),
-        Command::Any(Verb::Show { name }) if matches!(app.out.format, Format::Table) => {
-            show_probed(name, app).await
-        }
         Command::Any(verb) => run_verb::<v1::App>(verb, app).await,
         Command::Logs { args, source, service: None } => {
             logs::run(v1::App::PATH, args, source.clone(), app).await
@@ -159,12 +153,6 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 async fn find(name: &str, app: &App) -> Result<Application> {
     Ok(app.client().await?.get_resource(name, app.within(name).as_deref()).await?)
-}
-
-async fn show_probed(name: &str, app: &App) -> Result<()> {
-    let shown = find(name, app).await?;
-    let found = WithVerdict { verdict: verdict::of(&shown, app).await?, shown };
-    app.out.data(&found, |found| super::show(&found.shown) + &found.lines())
 }
 
 async fn open(name: &str, app: &App) -> Result<()> {

@@ -20,7 +20,7 @@ pub mod server_group;
 pub mod share;
 pub mod staff;
 pub mod subnet;
-mod verdict;
+pub(super) mod verdict;
 pub mod volume;
 mod volume_check;
 
@@ -33,7 +33,7 @@ use crate::{
         label,
     },
     error::Result,
-    output::{ProjectNames, fields, table},
+    output::{ProjectNames, fields},
     wait,
 };
 
@@ -113,7 +113,7 @@ pub trait Shown: ResourceKind {
 }
 
 pub async fn run<T: Shown>(command: &Verb, app: &App) -> Result<()> {
-    let client = app.client().await?;
+    let client = &app.client().await?.clone().with_verdicts();
     match command {
         Verb::List { all_projects, label } => {
             let query = label.of(app.list_query(*all_projects || T::IS_OF_CITY));
@@ -127,7 +127,7 @@ pub async fn run<T: Shown>(command: &Verb, app: &App) -> Result<()> {
         }
         Verb::Show { name } => {
             let found = client.get_resource::<T>(name, within::<T>(app, name).as_deref()).await?;
-            app.out.data(&found, show)
+            app.out.data(&found, |found| show(found) + &verdict::lines(found.verdict.as_deref()))
         }
         Verb::Label(order) => {
             let project = within::<T>(app, &order.name);
@@ -239,14 +239,13 @@ async fn taken_up(app: &App, vm: Option<&str>) -> Result<()> {
 pub fn rows<T: Shown>(all: &[Resource<T>]) -> String {
     let projects = ProjectNames::among(all.iter().filter_map(|resource| resource.project.as_ref()));
     let [first, second, third] = T::COLUMNS;
-    table(
-        ["NAME", first, second, third, "PROJECT", "ID"],
-        all.iter().map(|resource| {
-            let [first, second, third] = resource.spec.columns();
-            let project = resource.project.as_ref().map(|project| projects.of(project)).unwrap_or_default();
-            [resource.name.clone(), first, second, third, project, resource.id.clone()]
-        }),
-    )
+    let rows = all.iter().map(|resource| {
+        let [first, second, third] = resource.spec.columns();
+        let project = resource.project.as_ref().map(|project| projects.of(project)).unwrap_or_default();
+        let cells = [resource.name.clone(), first, second, third, project, resource.id.clone()];
+        verdict::Row { cells, verdict: resource.verdict.as_deref() }
+    });
+    verdict::table(["NAME", first, second, third, "PROJECT", "ID"], rows.collect())
 }
 
 pub fn show<T: Shown>(resource: &Resource<T>) -> String {

@@ -1,53 +1,80 @@
-//! The verdict that `show` adds to a service: whether its clients are served now, whatever its reported state says.
+//! The verdict that `list` and `show` add to a service: whether its clients are served now, whatever its reported state says.
 
-use std::time::Duration;
+use scp_client::v1::{PendingChange, ServiceState, ServiceVerdict};
 
-use scp_client::v1::{ProbeResult, Resource, ResourceKind, ServiceState};
-use serde::Serialize;
-use tokio::time::timeout;
+use crate::output::{self, clean};
 
-use crate::{app::App, error::Result, output::clean};
-
-const PROBED_WITHIN: Duration = Duration::from_secs(5);
-
-#[derive(Serialize)]
-pub(super) struct WithVerdict<T> {
-    #[serde(flatten)]
-    pub shown: T,
-    /// Absent if the API call has failed, which says nothing about the service.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub verdict: Option<ProbeResult>,
+/// A row of a list, with the verdict if its object is a service.
+pub struct Row<'a, const N: usize> {
+    pub cells: [String; N],
+    pub verdict: Option<&'a ServiceVerdict>,
 }
 
-pub(super) async fn of<T: ResourceKind>(resource: &Resource<T>, app: &App) -> Result<Option<ProbeResult>> {
-    if app.city.is_some() {
-        return Ok(None);
+/// Formats a list. If it has a service, the verdicts are a further column.
+pub fn table<const N: usize>(headers: [&str; N], rows: Vec<Row<'_, N>>) -> String {
+    if rows.iter().all(|row| row.verdict.is_none()) {
+        return output::table(headers, rows.into_iter().map(|row| row.cells));
     }
 
-    let late = |_| {
-        Ok(ProbeResult {
-            reason: format!("a test request has had no answer for {} s", PROBED_WITHIN.as_secs()),
-            remedy: "Check again: scpctl status".into(),
-            cause: "check".into(),
-            state: ServiceState::Unchecked,
-            needs_upgrade: false,
-            answers: false,
-        })
-    };
-
-    let probed = timeout(PROBED_WITHIN, app.client().await?.probe(T::PATH, &resource.id)).await;
-    Ok(probed.unwrap_or_else(late).ok())
+    let rows = rows.into_iter().map(|row| {
+        let mut cells = Vec::from(row.cells);
+        cells.push(row.verdict.map(summary).unwrap_or_default());
+        cells
+    });
+    output::table_of(headers.into_iter().chain(["VERDICT"]).collect(), rows)
 }
 
-impl<T> WithVerdict<T> {
-    /// The lines that follow the service's details.
-    pub(super) fn lines(&self) -> String {
-        match &self.verdict {
-            None | Some(ProbeResult { state: ServiceState::Stopped, .. }) => String::new(),
-            Some(ProbeResult { state: ServiceState::Working, .. }) => "\nIt works.\n".into(),
-            Some(ProbeResult { state, reason, remedy, .. }) => {
-                clean(&format!("\nIt is {}: {reason}\n  Remedy: {remedy}\n", state.words()))
-            }
-        }
+fn summary(verdict: &ServiceVerdict) -> String {
+    let pending = verdict.pending.iter().map(|change| words(*change));
+    [verdict.result.state.words()].into_iter().chain(pending).collect::<Vec<_>>().join("; ")
+}
+
+const fn words(change: PendingChange) -> &'static str {
+    match change {
+        PendingChange::Release => "a new release",
+        PendingChange::ReleaseAtStart => "a new release at its next start",
+        PendingChange::SizeAtStart => "a new size at its next start",
+        PendingChange::Upgrade => "an upgrade",
+        PendingChange::Restore => "a restore",
+    }
+}
+
+/// The lines that follow a service's details.
+pub fn lines(verdict: Option<&ServiceVerdict>) -> String {
+    let Some(ServiceVerdict { result, pending }) = verdict else { return String::new() };
+    let state = result.state.words();
+    let mut text = if result.state == ServiceState::Working {
+        "\nIt works.\n".to_owned()
+    } else if result.reason.is_empty() {
+        format!("\nIt is {state}.\n")
+    } else {
+        format!("\nIt is {state}: {}\n", result.reason)
+    };
+
+    if !result.remedy.is_empty() {
+        text += &format!("  Remedy: {}\n", result.remedy);
+    }
+    text.extend(pending.iter().map(|change| format!("  Pending: {}\n", words(*change))));
+    clean(&text)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_verdict_has_what_is_pending_in_a_list_and_alone() {
+        let verdict = json!({ "state": "stopped", "reason": "", "needs_upgrade": false, "pending": ["release_at_start"] });
+        let verdict: ServiceVerdict = serde_json::from_value(verdict).unwrap();
+        let row = |verdict| Row { cells: ["shop".to_owned()], verdict };
+
+        assert_eq!(table(["NAME"], vec![row(None)]), "NAME\nshop\n");
+        assert_eq!(
+            table(["NAME"], vec![row(Some(&verdict))]),
+            "NAME  VERDICT\nshop  stopped; a new release at its next start\n"
+        );
+        assert_eq!(lines(Some(&verdict)), "\nIt is stopped.\n  Pending: a new release at its next start\n");
     }
 }

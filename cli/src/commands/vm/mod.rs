@@ -19,9 +19,12 @@ use scp_client::v1;
 
 use crate::{
     app::App,
-    commands::object::{deletion, label},
+    commands::{
+        object::{deletion, label},
+        resource::verdict,
+    },
     error::{CliError, Exit, Result},
-    output::{ProjectNames, bytes, count, duration_ms, fields, mib, table},
+    output::{ProjectNames, bytes, count, duration_ms, fields, mib},
     wait,
 };
 
@@ -183,8 +186,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             list(app, *all_projects, phase.as_deref(), label).await
         }
         Command::Show(Name { name }) => {
-            let vm = app.client().await?.get_vm(name, app.within(name).as_deref()).await?;
-            app.out.data(&vm, show)
+            let client = app.client().await?.clone().with_verdicts();
+            let vm = client.get_vm(name, app.within(name).as_deref()).await?;
+            app.out.data(&vm, |vm| show(vm) + &verdict::lines(vm.verdict.as_deref()))
         }
         Command::Start(Names { names }) => change(app, names, Change::Start).await,
         Command::Stop { names, force: false } => change(app, &names.names, Change::Stop).await,
@@ -216,7 +220,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 }
 
 async fn list(app: &App, all_projects: bool, phase: Option<&str>, label: &label::Filter) -> Result<()> {
-    let client = app.client().await?;
+    let client = &app.client().await?.clone().with_verdicts();
     let query =
         v1::ListQuery { phase: phase.map(str::to_lowercase), ..label.of(app.list_query(all_projects)) };
     let vms = app.all(query, |query| client.list_vms(query), |vm| &vm.name).await?;
@@ -334,24 +338,23 @@ fn phase_since(vm: &v1::Vm) -> String {
 
 pub fn rows(vms: &[v1::Vm]) -> String {
     let projects = ProjectNames::among(vms.iter().map(|vm| &vm.project));
-    table(
-        ["NAME", "PHASE", "NODE", "FLAVOR", "IMAGE", "PROJECT", "ID", "ADDRESS"],
-        vms.iter().map(|vm| {
-            // These marks have no spaces, so that scripts find the other columns where they expect them.
-            let locked = if vm.locked { ",locked" } else { "" };
-            let pending = if vm.resources_until_start.is_some() { "(pending)" } else { "" };
-            [
-                vm.name.clone(),
-                format!("{}{locked}", known_phase(vm)),
-                vm.node.as_ref().map(|node| node.name.clone()).unwrap_or_default(),
-                format!("{}{pending}", vm.flavor),
-                vm.image.name.clone(),
-                projects.of(&vm.project),
-                vm.id.clone(),
-                vm.floating_ip.as_ref().or(vm.addresses.first()).cloned().unwrap_or_default(),
-            ]
-        }),
-    )
+    let rows = vms.iter().map(|vm| {
+        // These marks have no spaces, so that scripts find the other columns where they expect them.
+        let locked = if vm.locked { ",locked" } else { "" };
+        let pending = if vm.resources_until_start.is_some() { "(pending)" } else { "" };
+        let cells = [
+            vm.name.clone(),
+            format!("{}{locked}", known_phase(vm)),
+            vm.node.as_ref().map(|node| node.name.clone()).unwrap_or_default(),
+            format!("{}{pending}", vm.flavor),
+            vm.image.name.clone(),
+            projects.of(&vm.project),
+            vm.id.clone(),
+            vm.floating_ip.as_ref().or(vm.addresses.first()).cloned().unwrap_or_default(),
+        ];
+        verdict::Row { cells, verdict: vm.verdict.as_deref() }
+    });
+    verdict::table(["NAME", "PHASE", "NODE", "FLAVOR", "IMAGE", "PROJECT", "ID", "ADDRESS"], rows.collect())
 }
 
 /// Formats a size as `1 vCPU, 2 GiB memory, 10 GiB disk`.

@@ -36,6 +36,7 @@ pub fn run_task(city: &mut ControlPlane, command: &str) {
         command: command.into(),
         is_terminal: false,
         service: None,
+        cron: None,
     })));
 }
 

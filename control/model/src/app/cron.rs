@@ -10,6 +10,8 @@ use crate::{Timestamp, texts};
 pub const MINUTE_MS: u64 = 60_000;
 const MONTHS: [&str; 12] =
     ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+/// The length of each month in a leap year.
+const DAYS_MAX: [u32; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
 const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
 const ZONE_PREFIX: &str = "CRON_TZ=";
@@ -30,6 +32,16 @@ pub fn in_zone(schedule: &str, zone: Option<&str>) -> String {
     let Some(zone) = zone else { return schedule.to_owned() };
     let (_, fields) = split_zone(schedule);
     format!("{ZONE_PREFIX}{zone} {fields}")
+}
+
+/// Whether a valid schedule has only days that do not exist, such as 30 February.
+pub fn never_runs(schedule: &str) -> bool {
+    let Ok(schedule) = split_zone(schedule).1.parse::<Schedule>() else { return false };
+    let first_day = schedule.days.trailing_zeros();
+    let has_day = |month: usize| schedule.months >> month & 1 == 1 && first_day <= DAYS_MAX[month - 1];
+
+    // Every date falls on every weekday in some year.
+    !schedule.is_either_day && !(1..=12).any(has_day)
 }
 
 /// A time zone's offsets from UTC around its latest change. The default is UTC.
@@ -194,6 +206,16 @@ mod tests {
 
         let every_minute: Schedule = "* * * * *".parse().unwrap();
         assert_eq!(every_minute.last_due(at(1, 0, 0), at(1, 0, 0).plus_ms(59_999)), None);
+    }
+
+    #[test]
+    fn a_schedule_never_runs_if_none_of_its_days_exists() {
+        for text in ["0 0 30 2 *", "0 0 31 apr,jun *", "CRON_TZ=Europe/Lisbon 0 0 30-31 feb */2"] {
+            assert!(never_runs(text), "{text}");
+        }
+        for text in ["0 0 29 2 *", "0 0 31 2,3 *", "0 0 30 2 mon", "@yearly", "0 0 31 12 *"] {
+            assert!(!never_runs(text), "{text}");
+        }
     }
 
     #[test]

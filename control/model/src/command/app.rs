@@ -110,6 +110,9 @@ pub struct RunTask {
     /// Service to run the task in; `None` for the [default](crate::app::Program::default_service).
     #[serde(default, with = "Since::<4>")]
     pub service: Option<Name>,
+    /// The cron job that a user runs outside its schedule.
+    #[serde(default, with = "Since::<5>")]
+    pub cron: Option<Name>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

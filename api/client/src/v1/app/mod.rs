@@ -347,7 +347,11 @@ pub struct AppEnv {
 #[serde(deny_unknown_fields)]
 pub struct AppTaskCreate {
     /// The command, which is run by `sh -c`.
+    #[serde(default)]
     pub command: String,
+    /// In place of `command`: a cron job to run now. The task counts as a run of that job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cron: Option<String>,
     /// If true, the task waits for a connection to `/v1/apps/{name}/tasks/{task}/terminal`.
     #[serde(default)]
     pub terminal: bool,

@@ -184,6 +184,12 @@ pub struct PackageDeploy {
     /// Refuses the deployment if an application of that name exists.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub create_only: bool,
+    /// The id of the application that gets the release. Refuses the deployment if `name` is not that application's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<String>,
+    /// Refuses the deployment unless it creates the `database`, so that this is empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub new_database: bool,
     /// Whether to use an existing share or database that has the name of one that would be created. With `false`,
     /// the new one gets another name. When absent, such a deployment is refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -45,6 +45,9 @@ pub struct Resource<T> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub annotations: Option<super::Annotations>,
     pub created_at: Time,
+    /// Applications, databases, shares and load balancers have it in a response to GET with the header `X-Scp-Verdicts: true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<Box<super::ServiceVerdict>>,
     #[serde(flatten)]
     pub spec: T,
 }

@@ -89,6 +89,9 @@ pub struct Vm {
     /// Why the running guest cannot use a disk, which is full or damaged. Only responses to GET have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<String>,
+    /// Present in a response to GET with the header `X-Scp-Verdicts: true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<Box<super::ServiceVerdict>>,
     /// Epoch of the VM's placement, which increases whenever it is placed again.
     pub epoch: Option<u64>,
     pub placed_at: Option<Time>,

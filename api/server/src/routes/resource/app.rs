@@ -19,7 +19,7 @@ use scp_api_core::{call::Call, invalid::Invalid};
 use scp_model::{
     ImageId, Kind, Name, Text,
     app::{
-        App, Binding, CronJob, MEMORY_MIB, Mount, Program, Runtime, Scale, Template,
+        App, Binding, CronJob, MEMORY_MIB, Mount, Program, Runtime, Scale, Template, cron,
         persistence::{Conflicts, FileAccess, Persistence},
         serving::Serving,
     },
@@ -41,6 +41,9 @@ use crate::{
     v1::{self, NewResource},
     view,
 };
+
+/// The variables that every shell overwrites. Only an image's process starts without a shell.
+const SHELL_VARIABLES: [&str; 4] = ["IFS", "OPTIND", "PPID", "PWD"];
 
 impl Served for App {
     type View = v1::App;
@@ -103,6 +106,12 @@ impl Served for App {
             invalid.take("time_zone", check_time_zone(&job.schedule));
             let Some(name) = invalid.take("cron", Name::new(name)) else { continue };
             let schedule = region::schedule(&job.schedule, self.cron.get(&name), zone.as_deref());
+            let is_stored = self.cron.get(&name).is_some_and(|stored| stored.schedule == schedule);
+            invalid.check(
+                is_stored || !cron::never_runs(&schedule),
+                "schedule",
+                texts::schedule_never_runs(),
+            );
             app.cron.insert(name, CronJob { schedule, command: job.command.clone() });
         }
 
@@ -139,7 +148,7 @@ impl Made for App {
 }
 
 fn check_time_zone(schedule: &str) -> Result<(), String> {
-    match scp_model::app::cron::split_zone(schedule).0 {
+    match cron::split_zone(schedule).0 {
         None => Ok(()),
         Some(zone) => scp_formats::time_zone::checked(zone).map(drop),
     }
@@ -226,6 +235,9 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
 fn change_env(template: &mut Template, body: &v1::AppChange, invalid: &mut Invalid) {
     for (name, value) in &body.env {
         invalid.check(name != "PORT" || value.is_none(), "env", texts::platform_sets_port());
+        let is_new = value.is_some() && value.as_ref() != template.env.get(name);
+        let is_lost = SHELL_VARIABLES.contains(&name.as_str()) && template.program.runtime != Runtime::Oci;
+        invalid.check(!(is_new && is_lost), "env", texts::shell_sets_variable(name));
         match value {
             Some(value) => template.env.insert(name.clone(), value.clone()),
             None => template.env.remove(name),

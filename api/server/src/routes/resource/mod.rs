@@ -28,6 +28,7 @@ mod volume;
 use axum::{
     Router,
     extract::Path,
+    http::HeaderMap,
     routing::{get, patch},
 };
 use scp_api_core::{
@@ -62,6 +63,7 @@ pub use self::{
 use super::{
     former_contents::{self, Replaced},
     trash::{fits_beside_trash, protect_new},
+    verdicts,
 };
 use crate::{
     body::{Body, Params},
@@ -212,13 +214,15 @@ fn shown_as<T: Served>(state: &State, resource: &Resource) -> Option<v1::Resourc
         labels: labels_of(state, Subject::Resource(resource.key())),
         annotations: annotations_of(state, Subject::Resource(resource.key())),
         created_at: resource.created_at.into(),
+        verdict: None,
         spec: T::of(&resource.spec)?.view(state, resource),
     })
 }
 
-async fn list<T: Served>(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
+async fn list<T: Served>(call: Call, headers: HeaderMap, Params(query): Params<v1::ListQuery>) -> Answer {
     let mut page = page_of::<T>(&call, &query)?;
     T::complete_page(&call, &mut page.items).await;
+    verdicts::add_to_resources(&call, &headers, T::KIND, &mut page.items).await;
     call.ok(&page)
 }
 
@@ -242,6 +246,7 @@ fn page_of<T: Served>(
 
 async fn show<T: Served>(
     call: Call,
+    headers: HeaderMap,
     Path(name): Path<String>,
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
@@ -249,6 +254,7 @@ async fn show<T: Served>(
     let mut shown = shown_as::<T>(&call.state.at(call.cluster().now()), resource);
     if let Some(shown) = &mut shown {
         T::complete(&call, resource, &mut shown.spec).await;
+        verdicts::add_to_resources(&call, &headers, T::KIND, std::slice::from_mut(shown)).await;
     }
     call.one(Subject::Resource(resource.key()), &shown)
 }

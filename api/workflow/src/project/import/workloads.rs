@@ -315,7 +315,13 @@ impl Import<'_> {
             staff_only: spec.staff_only.clone().or_else(|| self.stays_public(spec)),
             allow_http: Some(spec.allow_http),
             security_groups: Some(spec.security_groups.iter().map(|group| group.name.clone()).collect()),
-            cron: spec.cron.clone(),
+            // The export may have a job that never runs, which would be refused as a new one.
+            cron: spec
+                .cron
+                .clone()
+                .into_iter()
+                .filter(|(_, job)| !scp_model::app::cron::never_runs(&job.schedule))
+                .collect(),
             ..Default::default()
         })
     }

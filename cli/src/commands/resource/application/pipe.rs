@@ -47,7 +47,7 @@ impl<'a> Pipe<'a> {
         );
 
         let number = client
-            .run_task(owner, None, &v1::AppTaskCreate { command, terminal: true, service: None })
+            .run_task(owner, None, &v1::AppTaskCreate { command, terminal: true, ..Default::default() })
             .await?
             .number;
 

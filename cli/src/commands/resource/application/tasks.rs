@@ -95,6 +95,13 @@ pub enum Cron {
         /// Name of the job
         job: String,
     },
+    /// Start a job now, outside its schedule
+    Run {
+        /// Name or id of the application
+        name: String,
+        /// Name of the job
+        job: String,
+    },
     /// Its jobs, and how each ran last
     #[command(visible_alias = "ls")]
     List(Named),
@@ -138,6 +145,13 @@ async fn cron(command: &Cron, app: &App) -> Result<()> {
             change.cron.insert(job.clone(), CronJob { schedule, command: script(command) });
             change::apply(name, &change, false, app).await?
         }
+        Cron::Run { name, job } => {
+            let id = find(name, app).await?.id;
+            let order = AppTaskCreate { cron: Some(job.clone()), ..AppTaskCreate::default() };
+            let task = app.client().await?.run_task(&id, None, &order).await?;
+            app.out.talk(format!("Started task {}. Its output: scpctl app logs {name}", task.number));
+            find(name, app).await?
+        }
         Cron::Remove { name, job } => {
             change.remove_cron.push(job.clone());
             change::apply(name, &change, false, app).await?
@@ -178,7 +192,11 @@ async fn run_task(args: &Run, app: &App) -> Result<()> {
     let command = if terminal { with_terminal(&script(&args.command)) } else { script(&args.command) };
     let mut signals = Signals::new()?;
     let task = client
-        .run_task(&owner.id, None, &AppTaskCreate { command, terminal, service: args.service.clone() })
+        .run_task(
+            &owner.id,
+            None,
+            &AppTaskCreate { command, cron: None, terminal, service: args.service.clone() },
+        )
         .await?;
 
     let name = &owner.name;

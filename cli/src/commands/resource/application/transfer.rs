@@ -354,6 +354,8 @@ impl Target {
 
         let mut cron = blueprint.cron;
         cron.retain(|job, _| before.is_none_or(|before| !before.cron.contains_key(job)));
+        // The original may have a job that never runs, which would be refused as a new one.
+        cron.retain(|_, job| !scp_model::app::cron::never_runs(&job.schedule));
 
         let change = AppChange {
             origin: blueprint.origin,

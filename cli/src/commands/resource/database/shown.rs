@@ -5,11 +5,7 @@ use scp_client::v1::{
     OneQuery, Resource,
 };
 
-use super::super::{
-    Shown, name as name_of, show,
-    verdict::{self, WithVerdict},
-    yes_no,
-};
+use super::super::{Shown, name as name_of, show, verdict, yes_no};
 use crate::{
     app::App,
     error::Result,
@@ -165,17 +161,12 @@ struct Busy {
 pub(super) async fn show_busy(name: &str, app: &App) -> Result<()> {
     let client = app.client().await?;
     let project = app.within(name);
-    let database = client.get_resource::<Database>(name, project.as_deref()).await?;
+    let database = client.clone().with_verdicts().get_resource::<Database>(name, project.as_deref()).await?;
 
     // The database is shown even if its activity cannot be read.
-    let query = OneQuery::default();
-    let (activity, verdict) =
-        tokio::join!(client.database_activity(&database.id, &query), verdict::of(&database, app));
-    let judged =
-        WithVerdict { shown: Busy { database, activity: activity.unwrap_or_default() }, verdict: verdict? };
+    let activity = client.database_activity(&database.id, &OneQuery::default()).await.unwrap_or_default();
 
-    app.out.data(&judged, |judged| {
-        let busy = &judged.shown;
+    app.out.data(&Busy { database, activity }, |busy| {
         let member = |activity: &DatabaseActivity| {
             busy.database.spec.members.iter().find(|member| member.node == activity.node)
         };
@@ -184,7 +175,8 @@ pub(super) async fn show_busy(name: &str, app: &App) -> Result<()> {
             .iter()
             .map(|activity| activity_row(activity, member(activity).filter(|member| member.up)));
         let columns = ["SERVER", "CONNECTIONS", "BEHIND", "DISK", "WAITING COMMITS", "OOM KILLS"];
-        format!("{}\n{}{}", show(&busy.database), table(columns, rows), judged.lines())
+        let verdict = verdict::lines(busy.database.verdict.as_deref());
+        format!("{}\n{}{verdict}", show(&busy.database), table(columns, rows))
     })
 }
 

@@ -132,6 +132,7 @@ impl Change<'_> {
         self.evict(Unit::Instance(key), node, key.epoch, takes);
 
         let now = self.now();
+        let level = self.state.level;
         let status = self.app_status(key.app);
         status.instances.remove(&key.epoch);
 
@@ -140,7 +141,7 @@ impl Change<'_> {
         if status.next == Some(release) || matches!(job, Job::Build | Job::Release) {
             restart_waiting(status, now);
         }
-        prune_releases(status);
+        prune_releases(status, level);
 
         if let Some(id) = port {
             self.state.derived.instance_ports.remove(&id);

@@ -61,7 +61,7 @@ impl Effect for RunTask {
         change.add_task(
             self.app,
             Some(self.id),
-            None,
+            self.cron.clone(),
             self.command.clone(),
             self.is_terminal,
             self.service.clone(),
@@ -172,6 +172,7 @@ impl Change<'_> {
     fn create_release(&mut self, id: ResourceId, template: Template) {
         let root = self.state.archive_for(&template.program);
         let created_at = self.now();
+        let level = self.state.level;
         let status = self.app_status(id);
         cancel_rollout(status);
 
@@ -194,7 +195,7 @@ impl Change<'_> {
 
         status.next = Some(number);
         advance(status, number);
-        prune_releases(status);
+        prune_releases(status, level);
         self.app_event(id, AppEvent::ReleaseCreated { release: number });
     }
 
@@ -391,11 +392,21 @@ pub(super) fn restart_waiting(status: &mut AppStatus, now: Timestamp) {
     }
 }
 
-/// Forgets the oldest releases, starting with those that were never live.
-pub(super) fn prune_releases(status: &mut AppStatus) {
+/// The last release that was live with another package than the live one.
+fn previous_package(status: &AppStatus) -> Option<u64> {
+    let package = status.releases.get(&status.live?)?.template.package;
+    let mut were_live = status.releases.iter().rev().filter(|(_, release)| release.phase.was_live());
+    were_live.find(|(_, release)| release.template.package != package).map(|(number, _)| *number)
+}
+
+/// Forgets the oldest releases, starting with those that were never live. From level 5 on, the previous package goes last,
+/// so that changes of settings leave it for a rollback.
+pub(super) fn prune_releases(status: &mut AppStatus, level: Level) {
     while status.releases.len() > RELEASES_KEPT {
+        let previous = if level >= Level::FIFTH { previous_package(status) } else { None };
         let spare = status.releases.iter().filter(|(number, _)| !status.needs_release(**number));
-        let Some((number, _)) = spare.min_by_key(|(number, release)| (release.phase.was_live(), **number))
+        let Some((number, _)) = spare
+            .min_by_key(|(number, release)| (Some(**number) == previous, release.phase.was_live(), **number))
         else {
             return;
         };

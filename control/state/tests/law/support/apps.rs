@@ -49,6 +49,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             command: text(line.setting("command").unwrap_or("true")),
             is_terminal: false,
             service: line.setting("service").map(name),
+            cron: line.setting("cron").map(name),
         })),
         "cancel-task" => {
             let app = id(world, Kind::App, line.subject(0));

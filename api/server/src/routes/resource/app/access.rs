@@ -13,7 +13,7 @@ use scp_api_core::{
 };
 use scp_backend::requests::GetAppLog;
 use scp_model::{
-    Command, Kind, ResourceId, ResourceKey, Subject, Timestamp,
+    Command, Kind, Level, Name, ResourceId, ResourceKey, Subject, Timestamp,
     app::{App, InstanceKey, order::LogFilter},
     command::{Access, CancelTask, RunTask},
 };
@@ -22,6 +22,7 @@ use crate::{
     body::{Body, Params},
     problem::Code,
     routes::console,
+    texts,
     v1::{self, Problem},
     view,
 };
@@ -125,9 +126,23 @@ pub(crate) async fn run_task(
 ) -> Answer {
     let app = managed(&call, Kind::App, &name, query.project.as_deref())?.id;
     let id = ResourceId(call.made_id());
-    let service = body.service.map(scp_model::Name::new).transpose();
+    let service = body.service.as_ref().map(Name::new).transpose();
     let service = service.map_err(|error| Problem::invalid_field("service", error.to_string()))?;
-    let task = RunTask { app, id, command: body.command, is_terminal: body.terminal, service };
+
+    let mut task =
+        RunTask { app, id, command: body.command, is_terminal: body.terminal, service, cron: None };
+    if let Some(job) = &body.cron {
+        if !task.command.is_empty() || task.is_terminal || task.service.is_some() {
+            return Err(Problem::invalid_field("cron", texts::job_has_own_command()));
+        }
+
+        let mut jobs = call.state.spec_of::<App>(app).into_iter().flat_map(|spec| &spec.cron);
+        let Some((name, stored)) = jobs.find(|(name, _)| name.as_str() == job.as_str()) else {
+            return Err(Problem::invalid_field("cron", texts::application_has_no_job(job)));
+        };
+        task.command.clone_from(&stored.command);
+        task.cron = (call.state.level >= Level::FIFTH).then(|| name.clone());
+    }
     call.commit(Command::RunTask(Box::new(task))).await?;
 
     let tasks = call.state.app(app).into_iter().flat_map(|app| &app.status.tasks);

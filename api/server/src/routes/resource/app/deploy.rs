@@ -32,7 +32,7 @@ use scp_state::State;
 use scp_workflow::{
     Request,
     dump::Dump,
-    push::{AppPush, ProjectData, PushDatabase, TakeOver},
+    push::{AppPush, Claimed, ExpectedApp, ProjectData, PushDatabase, TakeOver},
 };
 
 use super::{
@@ -120,8 +120,10 @@ async fn plan(
     let project = staged.project;
     let name = body.name.as_str();
     let existing = find::<App>(&call.state, project, name);
-    if body.create_only && existing.is_some() {
-        return Err(Problem::invalid_field("name", texts::application_exists_already(&name)));
+    let expected = body.replaces.clone().map(ExpectedApp::Existing);
+    let expected = expected.or(body.create_only.then_some(ExpectedApp::New));
+    if let Some(expected) = &expected {
+        expected.check(name, existing.as_ref()).map_err(|why| Problem::invalid_field("name", why))?;
     }
 
     let before = existing.as_ref().map(|app| &app.spec);
@@ -156,10 +158,20 @@ async fn plan(
         ..plan.into_change(&owner, before)
     };
 
+    // The operation checks again, because storing the package takes time. A runner of release 0.4 refuses the field.
+    let expects = if call.state.level >= scp_model::Level::FIFTH { expected } else { None };
     let take_over = body.take_over;
-    let push = AppPush { databases, shares, share_size_mib, take_over, ..AppPush::new(owner, change) };
-    check_claims(&call.state, project, &push)
+    let push =
+        AppPush { expects, databases, shares, share_size_mib, take_over, ..AppPush::new(owner, change) };
+    let claimed = check_claims(&call.state, project, &push)
         .map_err(|TakeOver(why)| Problem::invalid_field("take_over", why))?;
+
+    if body.new_database
+        && let Some(database) = claimed.push.databases.first()
+        && find::<Database>(&call.state, project, &database.name).is_some()
+    {
+        return Err(Problem::invalid_field("database", texts::database_would_not_be_new(&database.name)));
+    }
     Ok((push, packed))
 }
 
@@ -188,12 +200,12 @@ fn databases_to_bind(
 }
 
 /// Finds out before a push starts whether it needs a decision of its user.
-pub(crate) fn check_claims(state: &State, project: ProjectId, push: &AppPush) -> Result<(), TakeOver> {
+pub(crate) fn check_claims(state: &State, project: ProjectId, push: &AppPush) -> Result<Claimed, TakeOver> {
     let data = ProjectData::new(
         &project_resources::<Volume>(state, project),
         &project_resources::<Database>(state, project),
     );
-    push.claim(find::<App>(state, project, &push.name).as_ref(), &data).map(drop)
+    push.claim(find::<App>(state, project, &push.name).as_ref(), &data)
 }
 
 fn project_resources<T: Served>(state: &State, project: ProjectId) -> Vec<v1::Resource<T::View>> {
@@ -238,6 +250,14 @@ fn parse_flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
         .database
         .as_ref()
         .and_then(|database| invalid.take("database", database.parse::<scp_formats::Database>()));
+
+    let has_engine = database.as_ref().is_some_and(|database| database.engine.is_some());
+    invalid.check(has_engine || !body.new_database, "new_database", texts::new_database_needs_engine());
+    invalid.check(
+        !body.create_only || body.replaces.is_none(),
+        "replaces",
+        texts::expects_new_and_existing(),
+    );
 
     let runtime = body
         .runtime

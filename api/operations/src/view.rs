@@ -10,7 +10,7 @@ use scp_client::{
     v1::{self, Problem},
 };
 use scp_model::{
-    Actor, Subject, Text,
+    Actor, ImageId, Subject, Text,
     operation::{
         CopySource, Operation, OperationChange, OperationError, OperationKind, OperationPhase,
         OperationUpdate, Work,
@@ -177,6 +177,10 @@ pub fn operation(call: &Call, operation: &Operation) -> v1::Operation {
         report = v1::OperationReport { waiting_for: report.waiting_for, ..Default::default() };
     }
 
+    let is_stored =
+        |file: &&str| file.parse::<ImageId>().is_ok_and(|id| state.compute.images.contains_key(&id));
+    let stored_file = report.result["file"].as_str().filter(is_stored).map(str::to_owned);
+
     let object = |subject: &Subject| v1::OperationObject {
         kind: subject.kind().into(),
         id: subject.id(),
@@ -206,6 +210,7 @@ pub fn operation(call: &Call, operation: &Operation) -> v1::Operation {
         attempts: operation.attempts,
         may_cancel: operation.may_cancel(),
         report,
+        stored_file,
         progress,
         obstacle: live.and_then(|live| live.obstacle),
         error,

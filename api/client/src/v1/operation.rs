@@ -41,6 +41,9 @@ pub struct Operation {
     /// False once the result may be in use.
     pub may_cancel: bool,
     pub report: OperationReport,
+    /// The file in the result, for `/v1/files`. Absent once it is deleted or has expired.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_file: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<OperationProgress>,
     /// Why a running operation cannot commit at the moment. Only its runner knows.

@@ -2,6 +2,7 @@
 
 mod admission;
 mod backups;
+mod exports;
 mod faults;
 mod footprint;
 mod jobs;

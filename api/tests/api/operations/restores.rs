@@ -339,3 +339,14 @@ async fn a_backup_does_not_take_the_name_of_a_newer_copy_in_the_trash() {
     assert!(refused["remedy"].to_string().contains("scpctl trash restore"), "{refused}");
     assert_eq!(city.get("member", "/v1/backups?name=shop").await.ok()["items"][0]["in_trash"], true);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_backups_of_a_database_name_its_newer_copy_in_the_trash() {
+    let city = add_services(FakeCity::new().await, &FakeJobs::new(1)).await;
+    back_up(&city.cluster);
+    let in_trash =
+        async || city.get("member", "/v1/backups?name=ledger").await.ok()["items"][0]["in_trash"].clone();
+    assert_ne!(in_trash().await, true);
+    city.delete("member", "/v1/databases/ledger").await.ok();
+    assert_eq!(in_trash().await, true);
+}

@@ -1,6 +1,9 @@
 //! `scpctl db upgrade`: upgrades a database to a later major version, or reverts the upgrade.
 
-use scp_client::v1::{self, Database, DatabaseUpgradeRequest, Resource};
+use scp_client::{
+    client::collect,
+    v1::{self, Database, DatabaseUpgradeRequest, Resource},
+};
 use scp_model::operation::OperationKind;
 
 use super::find;
@@ -43,10 +46,11 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     if args.cancel {
         let project = database.project.map(|project| project.id);
         let phase = Some("running".into());
-        let query = v1::ListQuery { name: Some(name.clone()), project, phase, ..Default::default() };
-        let operations = client.list_operations(query).await?.items;
-        let running =
-            operations.into_iter().find(|operation| operation.kind == OperationKind::DatabaseUpgrade.name());
+        let query = v1::ListQuery { project, phase, ..Default::default() };
+        let operations = collect(query, |query| client.list_operations(query)).await?;
+        let running = operations.into_iter().find(|operation| {
+            operation.kind == OperationKind::DatabaseUpgrade.name() && operation.subject == database.id
+        });
         let running =
             running.ok_or_else(|| CliError::usage(format!("no upgrade of {name} is in progress")))?;
         return app.out.data(&client.cancel_operation(&running.id).await?, operation::show);

@@ -329,6 +329,7 @@ pub fn database_of(members: u8) -> Spec {
         main_schema: None,
         sort_orders: Default::default(),
         kept_moments: BTreeSet::new(),
+        read_only_users: BTreeSet::new(),
         defaults: Default::default(),
         version: None,
     })

@@ -23,6 +23,7 @@ mod cluster_replies;
 mod cluster_storage;
 mod compute;
 mod concealment;
+mod database_users;
 mod disks;
 mod dry_run;
 mod events;

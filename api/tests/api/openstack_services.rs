@@ -1,5 +1,6 @@
 //! Tests of Trove's and Octavia's APIs.
 
+use axum::http::Method;
 use scp_backend::Consensus;
 use scp_model::{
     Actor, Command, Report, ResourceId, Timestamp,
@@ -63,10 +64,15 @@ async fn an_instance_has_exactly_the_requested_databases_and_users() {
         );
     }
     os.delete(&format!("{path}/users/clerk")).await.expect(202);
+    let read_only = json!({ "read_only": { "mayor": true } });
+    city.by("member", Method::PATCH, "/v1/databases/registry").json(read_only).send().await.ok();
+    let password = json!({ "user": { "password": "another long sentence" } });
+    os.put(&format!("{path}/users/mayor"), password).await.expect(202);
     os.post(&format!("{path}/action"), json!({ "resize": { "volume": { "size": 11 } } })).await.expect(202);
     let own = city.get("member", "/v1/databases/registry").await.ok();
     let facts = json!([own["users"], own["databases"], own["memory_mib"], own["storage_mib"]]);
     assert_eq!(facts, json!([["mayor"], ["fees", "permits"], 512, 11 << 10]));
+    assert_eq!(own["read_only_users"], json!(["mayor"]));
     os.delete(&path).await.expect(202);
     os.get(&path).await.expect(404);
 }

@@ -27,6 +27,18 @@ client() {
 }
 sql() { echo "$2" | client "$1" "${@:3}"; }
 
+# reader DATABASE SQL: as the user reports, whose password is in DATABASE.reports.
+reader() {
+    case $1 in
+        pg) PGPASSWORD=$(cat pg.reports) psql -qAt -F ' ' -c "$2" 'host=127.0.0.1 port=15432 user=reports dbname=pg' ;;
+        my) AS=reports sql my "$2" -u reports ;;
+    esac
+}
+add_reader() { scpctl db user add "$1" reports --read-only --wait | password >"$1.reports"; }
+set_reader() { scpctl db user set "$1" reports "$2" --wait >/dev/null; }
+# denied DATABASE SQL…: the reader lacks the privilege for each statement.
+denied() { for it in "${@:2}"; do reader "$1" "$it" 2>&1 | grep -q 'denied\|must be owner' || ! echo "$1 allows $it" || return; done; }
+
 publish() { scpctl db public "$1" --allow 0.0.0.0/0 "${@:2}" --output json | jq -er .public.address >"$1.address"; }
 # at_public_address DATABASE [OPTION]: logs in there, with the client's defaults.
 at_public_address() {

@@ -91,6 +91,7 @@ impl Round<'_> {
             sequence: status.members.get(&me).map_or(0, |member| member.sequence),
             peers: peers.filter_map(|node| place_of(self.state, *node)).collect(),
             users: database.users.clone(),
+            read_only_users: database.read_only_users.clone(),
             schemas: database.schemas.clone(),
             extensions: database.extensions.clone(),
             allowed_extensions: allowed_extensions.collect(),

@@ -363,6 +363,7 @@ pub struct EnsureMember {
     pub peers: Vec<crate::database::endpoint::NodeAddress>,
     /// Users with their password verifiers.
     pub users: BTreeMap<Name, String>,
+    pub read_only_users: BTreeSet<Name>,
     pub schemas: BTreeSet<Name>,
     pub extensions: BTreeSet<Name>,
     /// Extensions that an administrator has added to the allow list.

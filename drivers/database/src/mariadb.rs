@@ -27,6 +27,7 @@ mod identity;
 mod keyless;
 mod physical;
 mod poll;
+mod readers;
 mod replay;
 mod replica;
 mod sessions;
@@ -472,6 +473,7 @@ impl Engine for MariaDb {
         let may_have_clients =
             self.replica().await?.is_some() || self.asked().is_some() || replay::staging(&self.site).exists();
         self.leave().await?;
+        readers::end_sessions(&self.here).await?;
         self.resume_events().await?;
         self.run(&["RESET SLAVE ALL", "SET GLOBAL rpl_semi_sync_slave_enabled = 0"]).await?;
         self.sign(may_have_clients).await

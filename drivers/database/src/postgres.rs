@@ -14,6 +14,7 @@ mod extensions;
 mod health;
 pub(crate) mod history;
 mod preload;
+mod readers;
 mod routines;
 mod script_guard;
 mod settings;
@@ -56,6 +57,8 @@ const PORT: u16 = 5432;
 const OWNERS: &str = "scp_owners";
 /// The group of the roles that a dump has created. They have only the dump's grants.
 const RESTRICTED: &str = "scp_restricted";
+/// The group of the read-only users.
+const READERS: &str = "scp_readers";
 const QUICK_START: Duration = Duration::from_secs(5);
 /// Poll slowly, because each attempt to connect costs a process and a line in the log.
 const SLOW_START_POLL: Duration = Duration::from_millis(200);
@@ -505,9 +508,9 @@ impl Engine for Postgres {
     }
 
     async fn settle(&self, asked: &EnsureMember) -> io::Result<()> {
-        let unwanted = self.settle_users(&asked.users).await?;
+        let unwanted = self.settle_users(asked).await?;
         // A step that fails does not hold up the others.
-        let mut outcome = Ok(());
+        let mut outcome = self.end_writable_sessions().await;
         for role in unwanted {
             outcome = outcome.and(self.remove_user(&role).await);
         }

@@ -296,11 +296,13 @@ impl<'a> Owner<'a> {
     }
 
     /// The name of the application's own database user. A new application does not take the user of an earlier
-    /// namesake, which may have been restored, or may be later.
+    /// namesake, which may have been restored, or may be later. No application takes a read-only user.
     fn user_name(&self, database: &Database) -> String {
         let usual = joined(self.name, "app");
-        let is_taken =
-            |name: &String| self.is_new && database.last_app.is_some() && database.users.contains(name);
+        let is_taken = |name: &String| {
+            database.read_only_users.contains(name)
+                || self.is_new && database.last_app.is_some() && database.users.contains(name)
+        };
         let others = (2..=database.users.len() + 1).map(|number| numbered(&usual, number));
         let mut names = std::iter::once(usual.clone()).chain(others);
         names.find(|name| !is_taken(name)).expect("there are more names than users")

@@ -61,6 +61,9 @@ pub struct Database {
     /// Port for read-only connections, served by replicas if there are any.
     pub read_port: u16,
     pub users: Vec<String>,
+    /// Those of the users who read all tables and change nothing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub read_only_users: Vec<String>,
     /// Users whose former password is still valid.
     #[serde(default)]
     pub rotating_users: Vec<String>,
@@ -222,7 +225,14 @@ impl Database {
         self.settings.get(self.time_zone_setting()?)
     }
 
-    /// Picks the default user or logical database from the list `of`: the entry called `name`, or else the first entry.
+    /// The default user of the database `name`. It is read-only only if all users are.
+    pub fn main_user<'a>(&'a self, name: &'a str) -> &'a str {
+        let users = self.users.iter().map(String::as_str);
+        let is_read_only = |user: &str| self.read_only_users.iter().any(|listed| listed == user);
+        users.min_by_key(|user| (is_read_only(user), *user != name)).unwrap_or(name)
+    }
+
+    /// Picks the default logical database from the list `of`: the entry called `name`, or else the first entry.
     pub fn main<'a>(&'a self, name: &'a str, of: &'a [String]) -> &'a str {
         let own = of.iter().find(|known| *known == name);
         own.or_else(|| of.first()).map_or(name, String::as_str)
@@ -347,6 +357,10 @@ pub struct DatabaseChange {
     /// A user to create or update with this password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<DatabaseUser>,
+    /// Users who become read-only (`true`), which ends their sessions, or may write again (`false`). A `user` of the same request
+    /// can be among them. All others keep their access, also with a new password.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub read_only: BTreeMap<String, bool>,
     /// A user who gets this password in addition to the current one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotate: Option<DatabaseUser>,

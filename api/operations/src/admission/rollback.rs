@@ -72,7 +72,7 @@ pub(crate) fn restored(state: &State, now: &Template, release: &Release) -> Temp
         let resource = state.resources.get(&ResourceKey { kind: Kind::Database, id: binding.database });
         let has_user = state
             .spec_of::<Database>(binding.database)
-            .is_some_and(|database| database.users.contains_key(&binding.user));
+            .is_some_and(|database| database.writing_users().any(|(user, _)| *user == binding.user));
         if has_user && resource.is_some_and(|resource| !resource.is_trashed()) {
             template.databases.entry(engine).or_insert(binding);
         }

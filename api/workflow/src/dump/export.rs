@@ -23,7 +23,8 @@ const FORCED_TABLES: &str = "
     SELECT oid::regclass || coalesce((
         SELECT ' (' || string_agg(quote_ident(attname), ', ' ORDER BY attnum) || ')' FROM pg_attribute
         WHERE attrelid = pg_class.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''), ''), oid::regclass
-    FROM pg_class WHERE relkind = 'r' AND relrowsecurity AND relforcerowsecurity";
+    FROM pg_class WHERE relkind = 'r' AND relrowsecurity AND relforcerowsecurity
+        AND NOT (SELECT rolbypassrls FROM pg_roles WHERE rolname = current_user)";
 /// Query for what `pg_dump` does not write about the restricted roles: their attributes, which are members of others, and which
 /// have no grant in this database. Those would become owners in an import.
 const MEMBERSHIPS: &str = "
@@ -35,6 +36,7 @@ const MEMBERSHIPS: &str = "
     UNION ALL SELECT format('ALTER ROLE %I %sINHERIT %sBYPASSRLS;', rolname,
         CASE WHEN NOT rolinherit THEN 'NO' END, CASE WHEN NOT rolbypassrls THEN 'NO' END)
     FROM pg_roles WHERE (NOT rolinherit OR rolbypassrls) AND rolname !~ '^scp(_|$)'
+    AND pg_has_role(oid, to_regrole('scp_readers'), 'MEMBER') IS NOT TRUE
     AND oid IN (SELECT member FROM pg_auth_members WHERE roleid = to_regrole('scp_restricted'))
     ORDER BY 1";
 /// The settings with which `pg_dump` sets up its own session.
@@ -130,7 +132,14 @@ fn export_mariadb(target: &Target, mut output: &File) -> Result<()> {
     // Disable TLS and compression, because the relay has to read the queries. The tunnel has its own
     // encryption.
     dump.args(["--skip-ssl", "--skip-compress"]);
-    dump.args(["--single-transaction", "--routines", "--triggers", "--events", "--hex-blob"]);
+    dump.args(["--single-transaction", "--routines", "--hex-blob"]);
+    // MariaDB shows triggers and events only to those who may change them.
+    if target.login.is_read_only {
+        dump.arg("--skip-triggers");
+        target.context.say("warning: the dump has no triggers and events, because its user is read-only");
+    } else {
+        dump.args(["--triggers", "--events"]);
+    }
     dump.args(["--max-allowed-packet=1G", "--default-character-set=utf8mb4"]);
     // Also dump the old rows of system-versioned tables. Clients before 10.11 ignore the option.
     dump.arg("--loose-dump-history");

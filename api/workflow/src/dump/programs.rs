@@ -60,6 +60,8 @@ pub struct Login {
     #[serde(default)]
     pub has_row_security: bool,
     pub user: String,
+    #[serde(default)]
+    pub is_read_only: bool,
     /// If `None`, the program prompts for the password, or finds it in its environment.
     pub password: Option<String>,
 }
@@ -70,6 +72,7 @@ impl Login {
         let request = request.clone();
         let is_database_stated = request.database.is_some();
         let database = request.database.unwrap_or_else(|| spec.main(&name, &spec.databases).into());
+        let user = request.user.unwrap_or_else(|| spec.main_user(&name).into());
         Self {
             project: project.map(|project| project.name),
             engine: if spec.engine == "mysql" { Engine::MariaDb } else { Engine::Postgres },
@@ -77,7 +80,8 @@ impl Login {
             has_row_security: spec.row_security.contains_key(&database),
             is_database_stated,
             database,
-            user: request.user.unwrap_or_else(|| spec.main(&name, &spec.users).into()),
+            is_read_only: spec.read_only_users.contains(&user),
+            user,
             password: request.password,
             is_locale_stated: spec.locale.is_some(),
             databases: spec.databases,

@@ -310,7 +310,7 @@ async fn switch_over(name: &str, app: &App) -> Result<()> {
 
 async fn show_url(name: &str, app: &App) -> Result<()> {
     let database = find(name, app).await?;
-    let user = database.spec.main(&database.name, &database.spec.users);
+    let user = database.spec.main_user(&database.name);
     let address = url(&database, user, "PASSWORD");
     app.out.data(&address, |address| format!("{address}\n"))
 }

@@ -176,6 +176,9 @@ pub struct Database {
     /// Moments that stay restorable beyond [`BACKUP_RETENTION_MS`].
     #[serde(default, with = "Since::<5>")]
     pub kept_moments: BTreeSet<Timestamp>,
+    /// Those of the `users` who read all tables and change nothing.
+    #[serde(default, with = "Since::<5>")]
+    pub read_only_users: BTreeSet<Name>,
 }
 
 /// Whether a database's disks are encrypted, and what can be derived from its `secret` without the project
@@ -315,7 +318,18 @@ impl Database {
             defaults: RegionSettings::default(),
             sort_orders: BTreeMap::new(),
             kept_moments: BTreeSet::new(),
+            read_only_users: BTreeSet::new(),
         }
+    }
+
+    /// The users who are not read-only, with their password verifiers.
+    pub fn writing_users(&self) -> impl Iterator<Item = (&Name, &String)> {
+        self.users.iter().filter(|(user, _)| !self.read_only_users.contains(*user))
+    }
+
+    pub fn remove_user(&mut self, user: &str) {
+        self.users.retain(|name, _| name.as_str() != user);
+        self.read_only_users.retain(|name| name.as_str() != user);
     }
 
     /// The locale of new logical databases.

@@ -192,6 +192,7 @@ fn addresses(state: &State, network: Option<ResourceId>) -> Result<BTreeSet<std:
 fn names_fit(asked: &Database) -> Result<(), Rejection> {
     for (field, count) in [
         ("users", asked.users.len()),
+        ("read_only_users", asked.read_only_users.len()),
         ("schemas", asked.schemas.len()),
         ("extensions", asked.extensions.len()),
         ("kept_moments", asked.kept_moments.len()),

@@ -63,7 +63,9 @@ fn refusal_of_user(lines: &[Line], order: &EnsureMember, name: &str, stored: &st
         lines_with(lines, "owner", name).any(|line| column(line, "pattern") == pattern(schema))
     };
     let is_restricted = lines_with(lines, "restricted", name).next().is_some();
-    let has_grants = is_restricted || order.schemas.iter().all(|schema| is_granted(schema.as_str()));
+    let is_read_only = order.read_only_users.iter().any(|user| user.as_str() == name);
+    let has_grants =
+        is_restricted || is_read_only || order.schemas.iter().all(|schema| is_granted(schema.as_str()));
     let sessions = lines_with(lines, "User", name).count();
 
     if account.is_disabled() || !has_grants {

@@ -1,8 +1,8 @@
 //! MariaDB users and their grants.
 //!
-//! A user is an owner, with all privileges on each requested database, unless a dump has restricted the account of its name. That
-//! account has the role [`RESTRICTED`], and outlasts the user. Imports and exports call the [`PROCEDURES`], so grants are part of the
-//! data, and follow it through failovers and restores.
+//! A user is an owner, with all privileges on each requested database, unless it is [read-only](readers), or a dump has
+//! restricted the account of its name. That account has the role [`RESTRICTED`], and outlasts the user. Imports and exports
+//! call the [`PROCEDURES`], so grants are part of the data, and follow it through failovers and restores.
 
 use std::{collections::BTreeSet, io};
 
@@ -14,6 +14,7 @@ use scp_model::{
 use super::{
     CONFIRMS, MariaDb,
     client::{Client, column, quoted, quoted_name},
+    readers,
 };
 use crate::{engine::ADMIN, reach::RESTRICTED_SOURCE};
 
@@ -81,9 +82,16 @@ impl Account<'_> {
 }
 
 /// Runs a query, and returns the values of its column `name`.
-async fn names(client: &Client, statement: &str) -> io::Result<BTreeSet<String>> {
+pub(super) async fn names(client: &Client, statement: &str) -> io::Result<BTreeSet<String>> {
     let lines = client.ask(&[statement.to_owned()]).await?;
     Ok(lines.iter().map(|line| column(line, "name").to_owned()).collect())
+}
+
+/// The accounts that have a role, apart from the platform's own, which has created it.
+pub(super) async fn members(client: &Client, role: &str) -> io::Result<BTreeSet<String>> {
+    let query =
+        format!("SELECT User AS name FROM mysql.roles_mapping WHERE Role = '{role}' AND User <> '{ADMIN}'");
+    names(client, &query).await
 }
 
 /// The statements that install what is missing of the role and the procedures.
@@ -141,6 +149,13 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember, commits: Commi
     let collate = collation.map(|name| format!(" CHARACTER SET utf8mb4 COLLATE {name}")).unwrap_or_default();
     changes.extend(new.map(|schema| format!("CREATE DATABASE {}{collate}", quoted_name(schema.as_str()))));
 
+    // Change the access first, so that no password ever leads to more than was requested. Readers call one of the procedures.
+    if !asked.read_only_users.is_empty() && !for_dumps.is_empty() {
+        client.replicated().ask(&std::mem::take(&mut for_dumps)).await?;
+    }
+    let restricted = members(client, RESTRICTED).await?;
+    readers::settle(client, asked, &restricted).await?;
+
     let accounts_query = format!(
         "SELECT CONCAT(User, ' ', Priv) AS name FROM mysql.global_priv
          WHERE Host = '%' AND User <> '{ADMIN}' AND User NOT LIKE '{CONFIRMS}%'"
@@ -150,10 +165,6 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember, commits: Commi
     let granted = names(client, "SELECT CONCAT(User, ' ', Db) AS name FROM mysql.db").await?;
     let read_routines =
         names(client, "SELECT User AS name FROM mysql.tables_priv WHERE Table_name = 'proc'").await?;
-
-    let restricted_query =
-        format!("SELECT User AS name FROM mysql.roles_mapping WHERE Role = '{RESTRICTED}'");
-    let restricted = names(client, &restricted_query).await?;
 
     for (user, stored) in users {
         let name = quoted(user.as_str());
@@ -166,7 +177,7 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember, commits: Commi
             None => changes.push(format!("CREATE {account}")),
         }
 
-        if restricted.contains(user.as_str()) {
+        if restricted.contains(user.as_str()) || asked.read_only_users.contains(user) {
             continue;
         }
 

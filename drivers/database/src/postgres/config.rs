@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, io, path::PathBuf};
 use scp_host::file::{ignore_missing, make_dir};
 use scp_model::database::followers::Asked;
 
-use super::{OWNERS, PORT, Postgres, RESTRICTED, ack_guard::LOG_LINE_PREFIX};
+use super::{OWNERS, PORT, Postgres, READERS, RESTRICTED, ack_guard::LOG_LINE_PREFIX};
 use crate::{
     engine::{ADMIN, Mode, UPSTREAM_PORT, open_to_all, write_settings},
     reach::RESTRICTED_SOURCE,
@@ -47,7 +47,7 @@ impl Postgres {
         let admin = format!("local all {ADMIN} scram-sha-256\nhost all {ADMIN} 127.0.0.1/32 scram-sha-256\n");
         let backups = format!("local replication {ADMIN} scram-sha-256\n");
         let replicas = format!("host replication {ADMIN} 127.0.0.1/32 scram-sha-256\n");
-        let users = format!("host all +{OWNERS},+{RESTRICTED} 127.0.0.1/32 scram-sha-256\n");
+        let users = format!("host all +{OWNERS},+{READERS},+{RESTRICTED} 127.0.0.1/32 scram-sha-256\n");
         let applications = format!("host all +{RESTRICTED} {RESTRICTED_SOURCE}/32 trust\n");
         write_settings(
             self.conf().join("pg_hba.conf"),

@@ -9,7 +9,7 @@ use scp_host::lock;
 use scp_model::Name;
 use tokio_postgres::Client;
 
-use super::{Postgres, column};
+use super::{Postgres, column, readers};
 
 /// Overrides the defaults that a tenant can set for its database.
 const OWN_SESSION: &str = "SET ROLE NONE; SET search_path = pg_catalog, pg_temp; SET default_transaction_read_only = off; SET lock_timeout = '1s'";
@@ -31,6 +31,7 @@ impl Postgres {
             column(&client, include_str!("routines.sql")).await?;
         }
 
+        readers::confine(&client, database).await?;
         self.note_row_security(database, &client).await?;
         self.convert_unlogged_tables(database, client).await
     }

@@ -33,6 +33,9 @@ BEGIN
     END IF;
     IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = role_name) THEN
         EXECUTE format('CREATE ROLE %I LOGIN IN ROLE scp_restricted', role_name);
+    ELSIF pg_has_role(role_name, 'scp_readers', 'MEMBER') THEN
+        -- A read-only user stays one.
+        RETURN;
     ELSIF NOT pg_has_role(role_name, 'scp_owners', 'MEMBER') THEN
         NULL;
     ELSIF role_name = session_user THEN
@@ -51,7 +54,7 @@ BEGIN
     END IF;
 
     EXECUTE format('GRANT CONNECT, TEMPORARY ON DATABASE %I TO %I', current_database(), role_name);
-    IF NOT pg_has_role(member_of, 'scp_owners', 'MEMBER') THEN
+    IF NOT pg_has_role(member_of, 'scp_owners', 'MEMBER') AND NOT pg_has_role(member_of, 'scp_readers', 'MEMBER') THEN
         EXECUTE format('GRANT %I TO %I', member_of, role_name);
     END IF;
 END $$;
@@ -99,7 +102,8 @@ BEGIN
     IF NOT pg_has_role(session_user, 'scp_owners', 'MEMBER') OR role_name ~ '^scp(_|$)' THEN
         RAISE insufficient_privilege;
     END IF;
-    RETURN EXISTS (SELECT FROM pg_auth_members WHERE member = quote_ident(role_name)::regrole AND roleid = 'scp_restricted'::regrole);
+    RETURN EXISTS (SELECT FROM pg_auth_members WHERE member = quote_ident(role_name)::regrole AND roleid = 'scp_restricted'::regrole)
+        AND NOT pg_has_role(role_name, 'scp_readers', 'MEMBER');
 END $$;
 
 ALTER EXTENSION plpgsql ADD FUNCTION pg_catalog.scp_is_restricted(name);

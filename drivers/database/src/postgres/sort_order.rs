@@ -16,8 +16,10 @@ const OLD: &str = "scp_replaced";
 const EXCHANGE_ATTEMPTS: usize = 3;
 
 /// A condition on a row of `pg_database`: no tenant has an object, a privilege or a setting in it. What the platform has
-/// installed belongs to the bootstrap superuser, for whom PostgreSQL records no dependency.
-const IS_EMPTY: &str = "NOT EXISTS (SELECT FROM pg_shdepend WHERE dbid = pg_database.oid)
+/// installed belongs to the bootstrap superuser, for whom PostgreSQL records no dependency. The privileges on built-in functions
+/// are the platform's too.
+const IS_EMPTY: &str = "NOT EXISTS (SELECT FROM pg_shdepend WHERE dbid = pg_database.oid
+        AND NOT (classid = 'pg_proc'::regclass AND objid < 16384))
     AND NOT EXISTS (SELECT FROM pg_db_role_setting WHERE setdatabase = pg_database.oid)";
 /// The ICU locale of a row of `pg_database`. PostgreSQL 17 has renamed the column.
 const ICU_LOCALE: &str =

@@ -1,14 +1,15 @@
 //! PostgreSQL users. A role has one password, so during a rotation a second role holds the old password.
 //!
-//! A user is an owner of everything, unless a dump has created a restricted role of its name. That role outlasts the user.
+//! A user is an owner of everything, unless it is [read-only](super::readers), or a dump has created a restricted role of its name.
+//! That role outlasts the user.
 
 use std::{collections::BTreeMap, io};
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
-use scp_model::{Name, database::verifiers};
+use scp_model::{database::verifiers, op::EnsureMember};
 use sha2::{Digest as _, Sha256};
 
-use super::{OWNERS, Postgres, RESTRICTED, failed};
+use super::{OWNERS, Postgres, READERS, RESTRICTED, failed, readers::access_changes};
 use crate::engine::ADMIN;
 
 const FORMER_PREFIX: &str = "scp_former_";
@@ -18,7 +19,7 @@ pub(super) struct Role {
     name: String,
     /// Empty if the role has no password.
     verifier: String,
-    /// [`OWNERS`] or [`RESTRICTED`].
+    /// [`OWNERS`], [`READERS`] or [`RESTRICTED`]. The last takes precedence.
     group: String,
     /// Whether it was disabled, or given an expiry or a connection limit, inside the engine.
     is_limited: bool,
@@ -69,8 +70,8 @@ fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, Role>) -> Stri
     let password = escape_literal(former);
     let [from, to] = [&name, &second].map(|role| format!("{}::regrole", escape_literal(role)));
 
-    // Policies may compare a row with `current_user`.
-    let acts_as = if group == RESTRICTED {
+    // Policies may compare a row with `current_user`, and only the user's own role bypasses them.
+    let acts_as = if group != OWNERS {
         format!("ALTER ROLE {second} SET role = {}", escape_literal(user))
     } else {
         String::new()
@@ -85,23 +86,28 @@ fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, Role>) -> Stri
 
 impl Postgres {
     /// Creates and changes the users' roles. Returns the roles of the users that are to be removed.
-    pub(super) async fn settle_users(&self, users: &BTreeMap<Name, String>) -> io::Result<Vec<Role>> {
+    pub(super) async fn settle_users(&self, order: &EnsureMember) -> io::Result<Vec<Role>> {
         let owners = format!("SELECT 1 FROM pg_roles WHERE rolname = '{OWNERS}'");
         if self.query(&owners).await?.is_empty() {
             self.query(&format!("CREATE ROLE {OWNERS} NOLOGIN")).await?;
             self.query("REVOKE CONNECT ON DATABASE postgres, template1 FROM PUBLIC").await?;
         }
-        if self.query(&format!("SELECT 1 FROM pg_roles WHERE rolname = '{RESTRICTED}'")).await?.is_empty() {
-            self.query(&format!("CREATE ROLE {RESTRICTED} NOLOGIN")).await?;
+        for group in [RESTRICTED, READERS] {
+            if self.query(&format!("SELECT 1 FROM pg_roles WHERE rolname = '{group}'")).await?.is_empty() {
+                self.query(&format!("CREATE ROLE {group} NOLOGIN")).await?;
+            }
         }
+
+        let access = access_changes(order);
+        self.query(&access).await?;
 
         let known = format!(
             "SELECT member.rolname, coalesce(member.rolpassword, ''), groups.rolname,
                 NOT member.rolcanlogin OR member.rolconnlimit >= 0 OR member.rolvaliduntil < 'infinity'
              FROM pg_auth_members
              JOIN pg_authid member ON member.oid = pg_auth_members.member
-             JOIN pg_authid groups ON groups.oid = roleid AND groups.rolname IN ('{OWNERS}', '{RESTRICTED}')
-             WHERE member.rolname <> '{ADMIN}'"
+             JOIN pg_authid groups ON groups.oid = roleid AND groups.rolname IN ('{OWNERS}', '{READERS}', '{RESTRICTED}')
+             WHERE member.rolname <> '{ADMIN}' ORDER BY groups.rolname"
         );
 
         let rows = self.query(&known).await?.into_iter();
@@ -112,8 +118,11 @@ impl Postgres {
             })
             .collect();
 
-        for (user, stored) in users {
-            self.query(&changes(user.as_str(), stored, &mut known)).await?;
+        for (user, stored) in &order.users {
+            // A new role is an owner, so it must become read-only in the same transaction.
+            let is_new_reader = order.read_only_users.contains(user) && !known.contains_key(user.as_str());
+            let access = if is_new_reader { access.as_str() } else { "" };
+            self.query(&format!("{};\n{access}", changes(user.as_str(), stored, &mut known))).await?;
         }
 
         Ok(known.into_values().filter(|role| !role.is_lasting() || !role.verifier.is_empty()).collect())

@@ -322,6 +322,9 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
 
     let user = asked.user.as_deref().or(before.map(|binding| binding.user.as_str()));
     let user = invalid.take("bind.user", find_name(user, database.users.keys()));
+    if let Some(user) = user.as_ref().filter(|user| database.read_only_users.contains(*user)) {
+        invalid.add("bind.user", texts::login_user_is_read_only(user));
+    }
     let schema = asked.schema.as_deref().or(before.map(|binding| binding.schema.as_str()));
     let schema = invalid.take("bind.schema", find_name(schema, database.schemas.iter()));
 

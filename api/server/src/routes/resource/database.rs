@@ -230,6 +230,7 @@ impl Served for Database {
             port: self.engine.port(),
             read_port: self.engine.port() + 1,
             users: self.users.keys().map(ToString::to_string).collect(),
+            read_only_users: self.read_only_users.iter().map(ToString::to_string).collect(),
             rotating_users: users::rotating(self),
             databases: restore::inner_databases(state, resource, self),
             extensions: self.extensions.iter().map(ToString::to_string).collect(),
@@ -369,6 +370,10 @@ impl Made for Database {
             network,
             addresses: BTreeSet::new(),
             users: existing.map_or(users, |existing| existing.users.clone()),
+            read_only_users: existing
+                .or(source)
+                .map(|known| known.read_only_users.clone())
+                .unwrap_or_default(),
             schemas: source.map_or_else(|| [name].into(), |source| source.schemas.clone()),
             extensions: source.map(|source| source.extensions.clone()).unwrap_or_default(),
             restarts: 0,

@@ -59,7 +59,9 @@ fn additions(exported: &v1::Database, new: &v1::Database) -> Vec<DatabaseChange>
     }
     for name in exported.users.iter().filter(|user| !new.users.contains(user)) {
         let user = DatabaseUser { name: name.clone(), password: new_password() };
-        changes.push(DatabaseChange { user: Some(user), ..Default::default() });
+        let read_only = exported.read_only_users.contains(name).then(|| (name.clone(), true));
+        let read_only = read_only.into_iter().collect();
+        changes.push(DatabaseChange { user: Some(user), read_only, ..Default::default() });
     }
     changes
 }
@@ -199,7 +201,11 @@ impl Import<'_> {
 
         // On a single server, use one member. Otherwise commits would wait for a replica for ever.
         let is_alone = client.explain_copies::<v1::Database>(&imported.id, None).await?.nodes.len() == 1;
+
+        // The importing user becomes read-only last. An interrupted attempt may have got that far.
+        let is_owner_read_only = spec.read_only_users.contains(name);
         let first = DatabaseChange {
+            read_only: is_owner_read_only.then(|| (name.clone(), false)).into_iter().collect(),
             members: is_alone.then_some(1),
             user: Some(owner.clone()),
             settings: kept_settings(spec, &imported.spec),
@@ -220,6 +226,11 @@ impl Import<'_> {
             for setting in dump::load(&login, &file, Purpose::Restore, self.host).await?.refused_settings {
                 self.warn(format!("database {name}: {schema} lacks the setting {setting}"));
             }
+        }
+
+        if is_owner_read_only {
+            let change = DatabaseChange { read_only: [(name.clone(), true)].into(), ..Default::default() };
+            client.change_resource::<v1::Database>(&imported.id, None, &change).await?;
         }
 
         self.finish(source.into(), &imported.id).await

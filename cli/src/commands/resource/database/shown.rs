@@ -107,6 +107,7 @@ impl Shown for Database {
             ("addresses", self.addresses.join(", ")),
             ("network", name_of(self.network.as_ref())),
             ("users", self.users.join(", ")),
+            ("read-only users", self.read_only_users.join(", ")),
             ("two passwords", self.rotating_users.join(", ")),
             ("databases", self.databases.join(", ")),
             ("extensions", self.extensions.join(", ")),

@@ -19,6 +19,23 @@ pub enum UserCommand {
         name: String,
         /// Name of the user
         user: String,
+        /// The user reads all tables, and changes nothing
+        #[arg(long)]
+        read_only: bool,
+    },
+    /// Make a user read-only, or let it write again; its password stays
+    #[command(group = clap::ArgGroup::new("access").required(true))]
+    Set {
+        /// Name or id of the database
+        name: String,
+        /// Name of the user
+        user: String,
+        /// The user reads all tables, and changes nothing; its sessions end
+        #[arg(long, group = "access")]
+        read_only: bool,
+        /// The user may write again
+        #[arg(long, group = "access")]
+        read_write: bool,
     },
     /// Replace a user's password immediately; the new one is shown once
     Password {
@@ -51,7 +68,8 @@ pub enum UserCommand {
 }
 
 pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
-    let (UserCommand::Add { name, user }
+    let (UserCommand::Add { name, user, .. }
+    | UserCommand::Set { name, user, .. }
     | UserCommand::Password { name, user }
     | UserCommand::Rotate { name, user, .. }
     | UserCommand::Remove { name, user }) = command;
@@ -75,7 +93,12 @@ pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
             return Err(CliError::not_found(format!("{name} has no user {user}"))
                 .remedy(format!("create it: scpctl db user add {name} {user}")));
         }
+        UserCommand::Add { read_only: true, .. } => {
+            order.user = Some(new);
+            order.read_only = [(user.clone(), true)].into();
+        }
         UserCommand::Add { .. } | UserCommand::Password { .. } => order.user = Some(new),
+        UserCommand::Set { read_only, .. } => order.read_only = [(user.clone(), *read_only)].into(),
         UserCommand::Rotate { finish: true, .. } => order.finish_rotation = Some(user.clone()),
         UserCommand::Rotate { cancel: true, .. } => order.cancel_rotation = Some(user.clone()),
         UserCommand::Rotate { .. } if find(name, app).await?.spec.rotating_users.contains(user) => {

@@ -432,7 +432,7 @@ impl Change<'_> {
 
         let basis = self.state.resources.get(&ResourceKey { kind: Kind::Database, id })?.generation;
         let mut database = self.state.spec_of::<Database>(id)?.clone();
-        database.users.retain(|name, _| name.as_str() != user);
+        database.remove_user(user);
         ChangeResource { id, basis, spec: Spec::Database(database) }.apply(self).ok()
     }
 }

@@ -241,6 +241,8 @@ fn database_spec(world: &mut World, line: &Line<'_>) -> Database {
         encryption: super::keys::encryption(line),
         settings: line.setting("work_mem").map(|it| ("work_mem".into(), it.into())).into_iter().collect(),
         kept_moments: line.number("kept").map(Timestamp).into_iter().collect(),
+        users: list(line, "readers").into_iter().map(|user| (words::name(user), String::new())).collect(),
+        read_only_users: list(line, "readers").into_iter().map(words::name).collect(),
         ..Database::new(engine(line), members, resources, secret)
     }
 }

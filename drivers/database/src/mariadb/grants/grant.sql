@@ -28,6 +28,7 @@ BEGIN
 
     IF EXISTS (SELECT 1 FROM mysql.roles_mapping WHERE User = user_name AND Role = 'scp_restricted')
         AND user_name <> 'scp'
+        AND NOT EXISTS (SELECT 1 FROM mysql.roles_mapping WHERE User = user_name AND Role = 'scp_reader')
     THEN
         EXECUTE IMMEDIATE CONCAT(
             'GRANT ', REPLACE(privilege_names, ',', CONCAT(column_list, ',')), column_list,

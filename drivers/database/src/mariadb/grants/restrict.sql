@@ -13,6 +13,11 @@ body: BEGIN
         SIGNAL SQLSTATE '42000' SET MESSAGE_TEXT = 'this is not the name of a user';
     END IF;
 
+    -- A read-only user stays one.
+    IF EXISTS (SELECT 1 FROM mysql.roles_mapping WHERE User = user_name AND Role = 'scp_reader') THEN
+        LEAVE body;
+    END IF;
+
     IF NOT EXISTS (SELECT 1 FROM mysql.roles_mapping WHERE User = user_name AND Role = 'scp_restricted') THEN
         -- The calling user stays an owner. Its name is the result.
         IF user_name = SUBSTRING_INDEX(USER(), '@', 1) THEN

@@ -14,7 +14,7 @@ pub(crate) fn check_password(call: &Call, login: &DatabaseLogin) -> Result<(), P
     let name = &found.name;
     let user = match &login.user {
         Some(user) => database.users.iter().find(|(listed, _)| listed.as_str() == user.as_str()),
-        None => database.users.get_key_value(name).or_else(|| database.users.iter().next()),
+        None => database.writing_users().min_by_key(|(user, _)| *user != name),
     };
 
     match user.zip(login.password.as_deref()) {

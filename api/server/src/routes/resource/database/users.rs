@@ -87,6 +87,15 @@ pub(super) fn change(
         let name = invalid.take("user.name", Name::new(user.name.as_str()))?;
         database.users.insert(name, verifier?);
     }
+    for (user, is_read_only) in &body.read_only {
+        invalid.take("read_only", stored_verifiers(database, user))?;
+        let name = invalid.take("read_only", Name::new(user.as_str()))?;
+        if *is_read_only {
+            database.read_only_users.insert(name);
+        } else {
+            database.read_only_users.remove(&name);
+        }
+    }
     if let Some(user) = &body.rotate {
         invalid.take("rotate", rotate(database, user))?;
     }
@@ -103,13 +112,13 @@ pub(super) fn change(
 
     if let Some(user) = &body.without_user {
         invalid.take("without_user", stored_verifiers(database, user))?;
-        database.users.retain(|name, _| name.as_str() != user);
+        database.remove_user(user);
     }
 
     Some(())
 }
 
-/// Refuses to replace or remove the login of an application's binding.
+/// Refuses to replace or remove the login of an application's binding, or to make it read-only.
 pub(super) fn check_bindings(
     state: &State,
     id: ResourceId,
@@ -137,6 +146,7 @@ pub(super) fn check_bindings(
         for (field, changed) in changes {
             invalid.check(changed.is_none_or(|changed| changed != user.as_str()), field, why.clone());
         }
+        invalid.check(body.read_only.get(user.as_str()) != Some(&true), "read_only", why);
     }
 }
 

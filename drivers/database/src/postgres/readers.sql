@@ -87,8 +87,6 @@ BEGIN
     END IF;
 END $$;
 
-REVOKE ALL ON FUNCTION pg_catalog.scp_confine_readers(text), pg_catalog.scp_guard_readers() FROM PUBLIC;
-
 CREATE EVENT TRIGGER scp_refuse_readers ON ddl_command_start EXECUTE FUNCTION pg_catalog.scp_guard_readers();
 CREATE EVENT TRIGGER scp_confine_readers ON ddl_command_end EXECUTE FUNCTION pg_catalog.scp_guard_readers();
 

@@ -23,6 +23,7 @@ mod cluster_replies;
 mod cluster_storage;
 mod compute;
 mod concealment;
+mod consequences;
 mod database_users;
 mod disks;
 mod dry_run;

@@ -1,11 +1,13 @@
 //! The sentences of this crate that reach users, by subject.
 
+mod consequences;
 mod events;
 mod providers;
 mod routes;
 mod views;
 mod warnings;
 
+pub use consequences::*;
 pub use events::*;
 pub use providers::*;
 pub use routes::*;

@@ -15,6 +15,7 @@ pub(crate) mod backup_targets;
 mod backups;
 pub(crate) mod certificates;
 mod clocks;
+pub(crate) mod consequences;
 mod contacts;
 mod databases;
 mod disks;

@@ -2,7 +2,7 @@
 //! keeps the tables and their derived data consistent. See [`scp_model::unit`] for the life cycle of a unit.
 
 use scp_model::{
-    EventKind, NodeId, Resources, Subject, Unit, VmId,
+    Actor, EventKind, NodeId, Resources, Subject, Unit, VmId,
     compliance::holding::Holding,
     unit::{Eviction, sandbox::Placement},
     units::Epoch,
@@ -141,10 +141,13 @@ impl Change<'_> {
     /// down remain for their return.
     pub(super) fn settle_deletion(&mut self, id: VmId) {
         let Some(vm) = self.state.compute.vms.get(&id) else { return };
-        if !vm.is_deleting() || self.state.holdout(id).is_some() {
-            return;
+        if vm.is_deleting() && self.state.holdout(id).is_none() {
+            self.finish_deletion(id);
         }
+    }
 
+    fn finish_deletion(&mut self, id: VmId) {
+        let Some(vm) = self.state.compute.vms.get(&id) else { return };
         let project = vm.spec.project;
         let images = vm.spec.images();
         let counts = self.state.counts(vm);
@@ -173,6 +176,21 @@ impl Change<'_> {
             self.event(Subject::Vm(id), Some(project), kind);
         }
         self.settle_task(id);
+    }
+}
+
+impl State {
+    /// A copy of the state as it will be once the nodes have removed the VMs that are being deleted.
+    pub fn with_deletions_finished(&self) -> Self {
+        let mut state = self.clone();
+        for &(node, unit) in self.evictions.keys() {
+            if let Unit::Vm(id) = unit
+                && self.compute.vms.get(&id).is_some_and(|vm| vm.is_deleting())
+            {
+                Change::new(&mut state, self.index, Actor::Leader(node)).finish_deletion(id);
+            }
+        }
+        state
     }
 }
 

@@ -16,7 +16,7 @@ mod load_balancer;
 mod network;
 mod network_settings;
 mod openapi;
-mod port;
+pub(crate) mod port;
 pub(crate) mod reverts;
 mod served;
 mod server_group;

@@ -46,7 +46,7 @@ pub(super) fn protocol_text(protocol: Protocol) -> String {
 }
 
 /// Converts a rule to its API form.
-pub(super) fn rule_shown(state: &State, rule: &Rule) -> v1::SecurityRule {
+pub(crate) fn rule_shown(state: &State, rule: &Rule) -> v1::SecurityRule {
     let from = match rule.from {
         Source::Range(range) => range.to_string(),
         Source::Group(group) | Source::GroupIn(group, _) => reference(state, Kind::SecurityGroup, group).name,

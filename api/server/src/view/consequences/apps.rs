@@ -1,0 +1,128 @@
+//! Applications: their releases and their data, and the addresses of all sites.
+
+use std::collections::BTreeSet;
+
+use scp_model::{Kind, ResourceId, ResourceKey, Subject, app::App, site::Site, unit::sandbox::Power};
+use scp_state::State;
+
+use super::{
+    Effect, Object, Report,
+    lifecycle::Existence,
+    tables::{SpecRow, rows, specs},
+};
+use crate::texts;
+
+pub(super) fn report(out: &mut Report<'_>) {
+    let (before, after) = (out.before, out.after);
+    for row in specs::<App>(before, after) {
+        let app = out.resource(Kind::App, row.id);
+        report_data(out, &app, &row);
+
+        match (row.old, row.new) {
+            (Some(old), Some(new)) => report_change(out, &app, old, new),
+            (Some(old), None) if old.power == Power::Running => {
+                out.add(Effect::Interrupts, &app, texts::would_stop(&app));
+            }
+            (None, Some(new)) => {
+                let trashed = before.spec_of::<App>(row.id);
+                if trashed.is_some_and(|old| !old.template.data().is_subset(&new.template.data())) {
+                    out.add(Effect::Interrupts, &app, texts::would_return_without_data(&app));
+                }
+            }
+            (Some(_) | None, None) => {}
+        }
+    }
+
+    for row in rows(&before.apps.statuses, &after.apps.statuses) {
+        // A new release displaces the oldest one as a matter of routine.
+        if let Some((old, new)) = row.both()
+            && new.releases.keys().all(|number| old.releases.contains_key(number))
+        {
+            for number in old.releases.keys().filter(|number| !new.releases.contains_key(*number)) {
+                report_lost_release(out, *row.key, *number);
+            }
+        }
+    }
+
+    let mut sites: BTreeSet<ResourceKey> =
+        rows(&before.resources, &after.resources).map(|row| *row.key).collect();
+    if before.app_settings().domain != after.app_settings().domain {
+        let all = before.resources_of(Kind::App).chain(before.resources_of(Kind::LoadBalancer));
+        sites.extend(all.map(|resource| resource.key()));
+    }
+    for key in sites {
+        report_site(out, key);
+    }
+}
+
+fn report_lost_release(out: &mut Report<'_>, id: ResourceId, number: u64) {
+    if out.stays(Subject::Resource(ResourceKey { kind: Kind::App, id })) {
+        let app = out.resource(Kind::App, id);
+        out.add(Effect::Replaces, &app, texts::would_lose_release(&app, &number));
+    }
+}
+
+fn report_change(out: &mut Report<'_>, app: &Object, old: &App, new: &App) {
+    match (old.power, new.power) {
+        (Power::Running, Power::Stopped) => out.add(Effect::Interrupts, app, texts::would_stop(app)),
+        (Power::Stopped, Power::Running) => out.add(Effect::Changes, app, texts::would_start(app)),
+        (Power::Running, Power::Running) if new.template.restarts != old.template.restarts => {
+            out.add(Effect::Interrupts, app, texts::would_restart(app));
+        }
+        (Power::Running, Power::Running) | (Power::Stopped, Power::Stopped) => {}
+    }
+
+    if new.template.package != old.template.package {
+        out.add(Effect::Replaces, app, texts::would_replace_package(app));
+    }
+    if new.template != old.template {
+        out.add(Effect::Changes, app, texts::would_release(app));
+    }
+    for job in old.cron.keys().filter(|job| !new.cron.contains_key(*job)) {
+        out.add(Effect::Interrupts, app, texts::would_end_cron_job(app, job));
+    }
+}
+
+/// Reports the databases and shares that an application gains or leaves.
+fn report_data(out: &mut Report<'_>, app: &Object, row: &SpecRow<'_, App>) {
+    let data_of = |spec: Option<&App>| spec.map(|spec| spec.template.data()).unwrap_or_default();
+    let (used, needed) = (data_of(row.old), data_of(row.new));
+
+    // An application that returns from the trash only regains its own data.
+    let own = data_of(out.before.spec_of::<App>(row.id));
+    for subject in needed.difference(&own).copied().map(Subject::Resource) {
+        if Existence::of(out.before, subject) != Existence::Absent {
+            out.add(Effect::LeavesOpen, app, texts::would_connect(app, &out.object(subject)));
+        }
+    }
+
+    for subject in used.difference(&needed).copied().map(Subject::Resource) {
+        let data = out.object(subject);
+        if row.new.is_some() {
+            out.add(Effect::Interrupts, app, texts::would_lose_access(app, &data));
+        }
+        if out.stays(subject) {
+            out.add(Effect::Keeps, &data, texts::would_keep(&data));
+        }
+    }
+}
+
+fn site_of(state: &State, key: ResourceKey) -> Option<&Site> {
+    state.resources.get(&key).filter(|resource| !resource.is_trashed())?.spec.site()
+}
+
+fn report_site(out: &mut Report<'_>, key: ResourceKey) {
+    let (before, after) = (out.before, out.after);
+    let Some(old) = site_of(before, key) else { return };
+    let new = site_of(after, key);
+    let site = out.object(Subject::Resource(key));
+
+    let remaining = new.map(|new| after.routes_of(new)).unwrap_or_default();
+    for route in before.routes_of(old).iter().filter(|route| !remaining.contains(route)) {
+        out.add(Effect::Interrupts, &site, texts::would_lose_address(&site, route));
+    }
+
+    if !old.access.is_public() && new.is_some_and(|new| new.access.is_public()) {
+        out.add(Effect::LeavesOpen, &site, texts::would_become_public(&site));
+    }
+}

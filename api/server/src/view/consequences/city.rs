@@ -1,0 +1,124 @@
+//! The city's settings, login directories, treaties, approvals and erasures.
+
+use std::collections::BTreeSet;
+
+use scp_api_core::{
+    authorize::{Action, Scope},
+    view::project_reference,
+};
+use scp_model::{
+    Kind, Name, Subject, health::alert::Alert, network::tunnel::TunnelEncryption, site::Certificate,
+    treaty::Treaty,
+};
+
+use super::{
+    Effect, Object, Report,
+    tables::{rows, specs},
+};
+use crate::texts;
+
+pub(super) fn report(out: &mut Report<'_>) {
+    let (before, after) = (out.before, out.after);
+    report_mail(out);
+    report_certificates(out);
+    report_records(out);
+
+    if before.tunnel_encryption() == TunnelEncryption::On
+        && after.tunnel_encryption() == TunnelEncryption::Off
+    {
+        out.add_general(Effect::LeavesOpen, texts::would_end_encryption());
+    }
+
+    let directories: BTreeSet<&Name> =
+        before.providers().chain(after.providers()).map(|(name, _)| name).collect();
+    for name in directories {
+        let (old, new) = (before.provider(name), after.provider(name));
+        if old != new {
+            let title = texts::titled_login_directory(name);
+            let directory = out.city_object("directory", name.to_string(), title, Action::UserRead);
+            out.add_row(&directory, old, new);
+        }
+    }
+
+    for row in specs::<Treaty>(before, after) {
+        if row.old.is_some_and(|old| !old.is_suspended) && row.new.is_none_or(|new| new.is_suspended) {
+            let treaty = out.resource(Kind::Treaty, row.id);
+            out.add(Effect::Interrupts, &treaty, texts::would_end_queries(&treaty));
+        }
+    }
+
+    for row in rows(&before.residency.erasures, &after.residency.erasures).filter(|row| row.old.is_none()) {
+        let project = out.object(Subject::Project(*row.key));
+        out.add(Effect::Replaces, &project, texts::would_erase(&project));
+    }
+}
+
+fn report_mail(out: &mut Report<'_>) {
+    let after = out.after;
+    if out.before.app_settings().mail.is_none() || after.app_settings().mail.is_some() {
+        return;
+    }
+
+    out.add_general(Effect::Interrupts, texts::would_end_app_mail());
+    for (resource, alert) in after.each::<Alert>() {
+        if alert.relay.is_none() && alert.address.starts_with("mailto:") {
+            let alert = out.resource(Kind::Alert, resource.id);
+            out.add(Effect::Interrupts, &alert, texts::would_silence(&alert));
+        }
+    }
+}
+
+fn report_certificates(out: &mut Report<'_>) {
+    let (before, after) = (out.before, out.after);
+    let (old, new) = (before.app_settings(), after.app_settings());
+    if old.acme.is_some() && new.acme.is_none() {
+        out.add_general(Effect::Interrupts, texts::would_end_renewals());
+    }
+    if old.wildcard.is_some() && new.wildcard.is_none() {
+        out.add_general(Effect::Interrupts, texts::would_use_own_ca(&format!("*.{}", new.domain)));
+    }
+
+    for row in specs::<Certificate>(before, after).into_iter().filter(|row| row.new.is_none()) {
+        if let Some(old) = row.old.filter(|old| old.issued.is_some())
+            && after.certificate_of(&old.host).is_none()
+        {
+            let certificate = out.resource(Kind::Certificate, row.id);
+            out.add(Effect::Interrupts, &certificate, texts::would_use_own_ca(&old.host));
+        }
+    }
+}
+
+/// Reports approvals and the records of copies outside the city. They hold no data, so their end is only a change.
+fn report_records(out: &mut Report<'_>) {
+    let (before, after) = (out.before, out.after);
+    for row in rows(&before.tenancy.approvals, &after.tenancy.approvals) {
+        let Some(approval) = row.new.or(row.old) else { continue };
+        // The state drops expired approvals together with unrelated changes.
+        if row.new.is_none() && approval.expires_at <= after.time {
+            continue;
+        }
+
+        let project = approval.need.project;
+        let object = Object {
+            kind: "approval",
+            id: row.key.to_string(),
+            name: row.key.to_string(),
+            project: project.map(|project| project_reference(before, project)),
+            title: texts::titled_approval(row.key),
+            is_readable: out.call.allowed(Action::EventRead, project.map_or(Scope::City, Scope::Project)),
+        };
+        if row.new.is_some() {
+            out.add_row(&object, row.old, row.new);
+        } else {
+            out.add(Effect::Changes, &object, texts::would_close(&object));
+        }
+    }
+
+    for row in rows(&before.residency.outside, &after.residency.outside) {
+        let Some((_, copy)) = row.both() else { continue };
+        let scope = copy.project.as_ref().map_or(Scope::City, |(project, _)| Scope::Project(*project));
+        if out.call.allowed(Action::WhereRead, scope) {
+            out.add_general(Effect::Changes, texts::would_change_outside_record(&copy.name));
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Servers that are drained or removed, and their disks.
+
+use std::collections::BTreeMap;
+
+use scp_api_core::authorize::Action;
+use scp_model::{NodeId, Subject, health::impact::Departure, texts as terms};
+
+use super::{Effect, Object, Report, tables::rows};
+use crate::{texts, v1::ServiceEffect, view::impact};
+
+pub(super) fn report(out: &mut Report<'_>) {
+    let (before, after) = (out.before, out.after);
+    for row in rows(&before.nodes, &after.nodes) {
+        match (row.old, row.new) {
+            (Some(_), None) => report_departure(out, *row.key, Departure::Removal),
+            (Some(old), Some(new)) if new.draining && !old.draining => {
+                let node = out.object(Subject::Node(new.id));
+                out.add(Effect::Changes, &node, texts::would_drain(&node));
+                report_departure(out, new.id, Departure::Drain);
+            }
+            (Some(_), Some(_)) | (None, _) => {}
+        }
+    }
+
+    for row in rows(&before.storage.disks, &after.storage.disks) {
+        let Some(record) = row.new.or(row.old) else { continue };
+        let (node, id) = *row.key;
+        let name = &record.seen.name;
+        let title = texts::titled_on_node(&terms::named_disk(name), &out.object(Subject::Node(node)));
+        let disk =
+            Object { id: id.to_string(), ..out.city_object("disk", name.clone(), title, Action::NodeRead) };
+
+        out.add_row(&disk, row.old, row.new);
+        if row.both().is_some_and(|(old, new)| new.is_leaving && !old.is_leaving) {
+            out.add(Effect::Interrupts, &disk, texts::would_empty_disk(&disk));
+        }
+    }
+}
+
+/// Reports the services that stop or pause when a server leaves, as the preview of a drain does.
+pub(super) fn report_departure(out: &mut Report<'_>, node: NodeId, departure: Departure) {
+    let predicted = out.call.cluster().impact(out.before, node, departure);
+    if predicted.loses_quorum {
+        out.add_general(Effect::Interrupts, texts::would_lose_quorum(&out.object(Subject::Node(node))));
+    }
+
+    let subjects: BTreeMap<String, Subject> =
+        predicted.effects.keys().map(|service| (service.id(), *service)).collect();
+    for affected in impact::affected(out.before, &predicted, out.call.names()) {
+        let Some(subject) = subjects.get(&affected.service.id) else { continue };
+        let service = out.object(*subject);
+        let text = match affected.effect {
+            ServiceEffect::Stops => texts::would_stop(&service),
+            ServiceEffect::Pauses => texts::would_pause(&service),
+        };
+        out.add(Effect::Interrupts, &service, text.colon(&affected.why));
+    }
+}

@@ -1,0 +1,165 @@
+//! Operations that start or are cancelled. Their steps have not run, so the consequences follow from their records.
+
+use scp_model::{
+    Kind, ProjectId, Subject,
+    app::App,
+    command::{DatabaseStep, StepDatabase},
+    database::Database,
+    health::impact::Departure,
+    operation::{OperationKind, OperationPhase, Work, Workflow},
+    resource::Resource,
+    texts as terms,
+};
+use scp_operations::workflow;
+use scp_workflow::Request;
+
+use super::{Effect, Report, databases, nodes, tables::rows};
+use crate::{texts, v1};
+
+pub(super) fn report(out: &mut Report<'_>) {
+    let (before, after) = (out.before, out.after);
+    for row in rows(&before.operations.running, &after.operations.running) {
+        match (row.old, row.new) {
+            (None, Some(new)) => match &new.work {
+                Work::Workflow(work) => report_start(out, work),
+                Work::CopyImage(_) => out
+                    .add_general(Effect::Creates, texts::would_create(&terms::named_image(new.work.name()))),
+                Work::SnapshotVm(_) => {
+                    let vm = out.object(new.work.subject());
+                    out.add(Effect::Changes, &vm, texts::would_copy(&vm));
+                }
+            },
+            (Some(old), None) => {
+                let ended = after.operations.ended.get(row.key);
+                if ended.is_some_and(|ended| ended.phase == OperationPhase::Cancelled) {
+                    let object = out.object(old.work.subject());
+                    out.add(Effect::Interrupts, &object, texts::would_cancel_operation(&object));
+                }
+            }
+            (Some(_), Some(_)) | (None, None) => {}
+        }
+    }
+}
+
+fn report_start(out: &mut Report<'_>, work: &Workflow) {
+    let object = out.object(work.subject);
+    let name = &work.name;
+    match work.kind {
+        OperationKind::Push => {
+            if let Some(project) = work.project {
+                report_push(out, work, project);
+            }
+        }
+        OperationKind::AppRollback => {
+            out.add(Effect::Replaces, &object, texts::would_roll_back_data(&object));
+            out.add(Effect::Interrupts, &object, texts::would_restart(&object));
+        }
+
+        OperationKind::BackupRestore => {
+            // The lock of a restore in place holds the object's id; that of a copy does not.
+            let lock = work.lock.as_deref().unwrap_or_default();
+            report_restore(out, work, |entry| lock.ends_with(&entry.trash_subject().id()));
+        }
+        OperationKind::DatabaseRestore => {
+            report_restore(out, work, |entry| entry.key().kind == Kind::Database && entry.name == *name);
+        }
+        OperationKind::VolumeRestore => out.add_general(Effect::Creates, texts::would_restore(name)),
+        OperationKind::VaultRestore => {
+            out.add(Effect::Replaces, &object, texts::would_replace_contents(&object))
+        }
+        OperationKind::BackupProof => out.add_general(Effect::Creates, texts::would_test_restore(name)),
+        OperationKind::CityRecovery => out.add_general(Effect::Replaces, texts::would_recover_city()),
+
+        OperationKind::CityUpgrade => out.add_general(Effect::Interrupts, texts::would_upgrade_city()),
+        OperationKind::NodeRestart => {
+            out.add(Effect::Interrupts, &object, texts::would_restart(&object));
+            if let Subject::Node(node) = work.subject {
+                nodes::report_departure(out, node, Departure::Restart);
+            }
+        }
+
+        OperationKind::DatabaseUpgrade => {
+            if let Subject::Resource(key) = work.subject {
+                databases::report_interruption(out, key.id, texts::would_convert_database(&object));
+                report_reverted_upgrade(out, work);
+            }
+        }
+        OperationKind::DumpImport => out.add(Effect::Replaces, &object, texts::would_import_dump(&object)),
+
+        OperationKind::ProjectImport => out.add_general(Effect::Creates, texts::would_import_project(name)),
+        OperationKind::VmImport | OperationKind::OpenStackServers => {
+            out.add_general(Effect::Creates, texts::would_create(&terms::named_virtual_machine(name)));
+        }
+        OperationKind::DumpExport
+        | OperationKind::ProjectExport
+        | OperationKind::ExportDownload
+        | OperationKind::OpenStackCopy => out.add_general(Effect::Creates, texts::would_copy(&object)),
+    }
+}
+
+fn report_reverted_upgrade(out: &mut Report<'_>, work: &Workflow) {
+    let parameters = workflow::open::<StepDatabase>(out.call.cluster(), work.project, &work.parameters);
+    let Ok(StepDatabase { database, step: DatabaseStep::Revert }) = parameters else { return };
+    let Some(former) = out.before.spec_of::<Database>(database).and_then(|spec| spec.former_versions.last())
+    else {
+        return;
+    };
+
+    let until = v1::Time::from(former.until);
+    let database = out.resource(Kind::Database, database);
+    out.add(Effect::Replaces, &database, texts::would_discard_writes(&database, &until));
+}
+
+/// Reports a restore from a backup. `is_original` finds the trash entry whose name the restored object takes.
+fn report_restore(out: &mut Report<'_>, work: &Workflow, is_original: impl Fn(&Resource) -> bool) {
+    let before = out.before;
+    out.add_general(Effect::Creates, texts::would_restore(&work.name));
+
+    let entries = work.project.into_iter().flat_map(|project| before.trash_of(project));
+    for entry in entries.filter(|entry| is_original(entry)) {
+        let newer = out.object(entry.trash_subject());
+        out.add(Effect::Replaces, &newer, texts::would_restore_older(&newer));
+    }
+}
+
+/// Looks up the application and its data by name, as the steps of the push will.
+fn report_push(out: &mut Report<'_>, work: &Workflow, project: ProjectId) {
+    let before = out.before;
+    let push = match workflow::open(out.call.cluster(), work.project, &work.parameters) {
+        Ok(Request::Push(push)) => Some(push),
+        Ok(_) | Err(_) => None,
+    };
+
+    let title = terms::named_application(&work.name);
+    let existing = before.find_resource(Kind::App, Some(project), work.name.as_str());
+    match existing.map(|resource| out.resource(Kind::App, resource.id)) {
+        None => out.add_general(Effect::Creates, texts::would_create(&title)),
+        Some(app) => {
+            out.add(Effect::Changes, &app, texts::would_release(&app));
+            if push.as_ref().is_none_or(|push| push.change.package.is_some()) {
+                out.add(Effect::Replaces, &app, texts::would_replace_package(&app));
+            }
+        }
+    }
+
+    let Some(push) = push else { return };
+    for database in &push.databases {
+        if before.find_resource(Kind::Database, Some(project), &database.name).is_none() {
+            out.add_general(Effect::Creates, texts::would_create(&terms::named_database(&database.name)));
+        }
+    }
+
+    let bound = push.change.bind.iter().map(|binding| &binding.database);
+    let databases = push.databases.iter().map(|database| &database.name).chain(bound);
+    let mounted = push.change.mounts.iter().flatten().map(|mount| &mount.share);
+    let shares = mounted.chain(&push.change.persistent_share);
+    let wanted = databases.map(|name| (Kind::Database, name)).chain(shares.map(|name| (Kind::Volume, name)));
+
+    let spec = existing.and_then(|resource| before.spec_of::<App>(resource.id));
+    for found in wanted.filter_map(|(kind, name)| before.find_resource(kind, Some(project), name)) {
+        if !spec.is_some_and(|spec| spec.template.uses(found.key())) {
+            let data = out.object(Subject::Resource(found.key()));
+            out.add(Effect::LeavesOpen, &data, texts::would_connect(&title, &data));
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Volumes and shares: contents that are replaced, disks that grow, and disks that leave their VM.
+
+use scp_model::{Kind, ResourceId, Subject, volume::Volume};
+use scp_workflow::text::mib;
+
+use super::{
+    Effect, Report,
+    tables::{rows, specs},
+};
+use crate::{texts, v1};
+
+pub(super) fn report(out: &mut Report<'_>) {
+    let (before, after) = (out.before, out.after);
+    for row in specs::<Volume>(before, after) {
+        let Some((old, new)) = row.old.zip(row.new) else { continue };
+        let volume = out.resource(Kind::Volume, row.id);
+
+        if new.reverts != old.reverts || (new.image.is_some() && new.image != old.image) {
+            report_replacement(out, row.id);
+        }
+        if new.size_mib > old.size_mib {
+            out.add(Effect::Replaces, &volume, texts::would_grow(&volume, &mib(new.size_mib)));
+        }
+
+        if let Some(id) = old.vm.filter(|id| new.vm != Some(*id)) {
+            let vm = out.object(Subject::Vm(id));
+            if out.stays(Subject::Vm(id)) {
+                out.add(Effect::Interrupts, &vm, texts::would_lose_access(&vm, &volume));
+            }
+            out.add(Effect::Keeps, &volume, texts::would_keep(&volume));
+        }
+
+        if old.share.zip(new.share).is_some_and(|(old, new)| old.is_private && !new.is_private) {
+            out.add(Effect::LeavesOpen, &volume, texts::would_open_share(&volume));
+        }
+    }
+
+    for row in rows(&before.storage.volumes, &after.storage.volumes) {
+        let Some((old, new)) = row.both() else { continue };
+        if old.fill.is_none() && new.fill.is_some_and(|fill| !fill.is_new) {
+            report_replacement(out, *row.key);
+        }
+
+        let is_accepted = new.replicas.iter().any(|(node, replica)| {
+            replica.accepted.is_some()
+                && old.replicas.get(node).is_some_and(|old| old.accepted != replica.accepted)
+        });
+        if is_accepted {
+            let volume = out.resource(Kind::Volume, *row.key);
+            out.add(Effect::Replaces, &volume, texts::would_accept_loss(&volume));
+        }
+    }
+}
+
+fn report_replacement(out: &mut Report<'_>, id: ResourceId) {
+    let (before, after) = (out.before, out.after);
+    let volume = out.resource(Kind::Volume, id);
+    let kept = after.former_contents(id).find(|image| !before.compute.images.contains_key(&image.id));
+
+    let text = match kept.and_then(|image| Some((image.id, image.expires_at()?))) {
+        Some((image, until)) => {
+            texts::would_replace_and_keep(&volume, &out.object(Subject::Image(image)), &v1::Time::from(until))
+        }
+        None => texts::would_replace_contents(&volume),
+    };
+    out.add(Effect::Replaces, &volume, text);
+}

@@ -29,7 +29,7 @@ impl Round<'_> {
             if let Unit::Instance(key) = unit
                 && let Some((app, instance)) = state.app(key.app).zip(state.instance(key))
             {
-                self.instance_of_app(key, app, instance);
+                self.reconcile_instance(key, app, instance);
             }
         }
 
@@ -40,10 +40,12 @@ impl Round<'_> {
         }
     }
 
-    fn instance_of_app(&mut self, key: InstanceKey, app: AppRecord<'_>, instance: &Instance) {
-        let has_ended = matches!(instance.run, InstanceRun::Failed { .. });
+    fn reconcile_instance(&mut self, key: InstanceKey, app: AppRecord<'_>, instance: &Instance) {
+        if matches!(instance.run, InstanceRun::Failed { .. }) {
+            return;
+        }
+
         let seen = match self.world.instances.get(&key) {
-            _ if has_ended => return,
             Some(InstanceRun::Succeeded) if instance.job == Job::Build => self.store_build(key),
             Some(run) => Some(run.clone()),
             None if instance.draining_since.is_some() => Some(InstanceRun::Starting),
@@ -63,7 +65,7 @@ impl Round<'_> {
             Some(content) => self.queue_report(Report::Built { key, content: content.clone() }),
             None => self.ask(Op::StoreBuild(key)),
         }
-        self.given_up(key)
+        self.lasting_failure(key)
     }
 
     /// Requests the start of an instance once its archives are on this node. Returns the failure if the start
@@ -77,18 +79,21 @@ impl Round<'_> {
         let missing: Vec<ImageId> =
             instance.archives.iter().copied().filter(|id| !self.world.images.contains(id)).collect();
         if missing.is_empty() && self.may_serve {
-            self.ask(Op::EnsureInstance(Box::new(order(self.state, key, app, instance)?)));
+            let order = order(self.state, key, app, instance)?;
+            self.ask(Op::EnsureInstance(Box::new(order)));
         }
         self.images_needed.extend(missing);
-        self.given_up(key)
+        self.lasting_failure(key)
     }
 
-    fn given_up(&self, key: InstanceKey) -> Option<InstanceRun> {
+    /// Returns the failure to report if the instance's op cannot succeed, or has failed [`START_TRIES`] times.
+    fn lasting_failure(&self, key: InstanceKey) -> Option<InstanceRun> {
         let pace = self.memory.pace(OpSubject::Unit(Unit::Instance(key)))?;
-        let failure = pace
-            .failure
-            .as_ref()
-            .filter(|failure| failure.class == FailureClass::Terminal || pace.attempts >= START_TRIES)?;
+        let failure = pace.failure.as_ref()?;
+        if failure.class != FailureClass::Terminal && pace.attempts < START_TRIES {
+            return None;
+        }
+
         Some(InstanceRun::Failed { why: failure.message.clone(), exit_code: None })
     }
 }
@@ -178,11 +183,11 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
 /// The routes that an application is told it has. A copy made for a test restore has no host name, so it is
 /// told the original application's routes, because its code may reject other names.
 fn routes_seen_by(state: &State, app: AppRecord<'_>) -> Vec<Route> {
-    let original =
-        match state.proof_of(Subject::Resource(app.resource.key())).map(|proof| proof.work.subject()) {
-            Some(Subject::Resource(key)) => state.app(key.id),
-            Some(_) | None => None,
-        };
+    let proof = state.proof_of(Subject::Resource(app.resource.key()));
+    let original = match proof.map(|proof| proof.work.subject()) {
+        Some(Subject::Resource(key)) => state.app(key.id),
+        Some(_) | None => None,
+    };
     state.routes_of(original.map_or(&app.spec.site, |original| &original.spec.site))
 }
 

@@ -234,7 +234,7 @@ impl Agent {
         }
 
         self.memory.follow_clock(now);
-        let place = round::NodeView {
+        let view = round::NodeView {
             me: self.me,
             state,
             standing,
@@ -243,7 +243,7 @@ impl Agent {
             is_probing_kvm: self.is_probing_kvm,
         };
 
-        let plan = round::Round::plan(&place, &self.world, &mut self.memory);
+        let plan = round::Round::plan(&view, &self.world, &mut self.memory);
         self.world.forget_removals(|unit| state.evictions.contains_key(&(self.me, unit)));
         self.world.forget_migrations(|vm| state.migration_of(vm).map(|migration| migration.epoch));
         plan

@@ -28,8 +28,32 @@ pub(super) fn of(
     instance: &Instance,
     routes: &[Route],
 ) -> BTreeMap<String, String> {
+    let mut env = platform_variables(state, app, template, instance, routes);
+
+    // Services with their own images get only the `SCP_` variables, because vendors' images give their own
+    // meaning to names such as `PORT` and `DB_HOST`.
+    let is_composed = template.program.is_composed();
+    if is_composed {
+        env.retain(|name, _| name.starts_with("SCP_"));
+    }
+
+    env.extend(template.env.clone());
+    if !is_composed {
+        env.insert("PORT".into(), PORT.to_string());
+    }
+
+    env
+}
+
+/// The variables that describe the application, the instance and its databases.
+fn platform_variables(
+    state: &State,
+    app: AppRecord<'_>,
+    template: &Template,
+    instance: &Instance,
+    routes: &[Route],
+) -> BTreeMap<String, String> {
     let mut env: BTreeMap<String, String> = BTreeMap::new();
-    let mut set = |name: &str, value: String| drop(env.insert(name.to_owned(), value));
     let application = json!({
         "application_id": app.resource.id.to_string(),
         "application_name": app.resource.name.as_str(),
@@ -37,47 +61,37 @@ pub(super) fn of(
         "limits": { "mem": template.memory_mib },
     });
 
-    set("VCAP_APPLICATION", application.to_string());
-    set("MEMORY_LIMIT", format!("{}m", template.memory_mib));
-    set("SCP_RELEASE", instance.release.to_string());
+    env.insert("VCAP_APPLICATION".into(), application.to_string());
+    env.insert("MEMORY_LIMIT".into(), format!("{}m", template.memory_mib));
+    env.insert("SCP_RELEASE".into(), instance.release.to_string());
 
     if let Some(zone) = &template.region.time_zone {
-        set(TIME_ZONE_VARIABLE, zone.clone());
+        env.insert(TIME_ZONE_VARIABLE.into(), zone.clone());
     }
     if let Some(locale) = &template.region.locale {
-        set(LOCALE_VARIABLE, locale.clone());
+        env.insert(LOCALE_VARIABLE.into(), locale.clone());
     }
 
     if let Some(route) = routes.first() {
-        set("SCP_URL", state.app_settings().url(&route.host, &template.program.prefix));
+        env.insert("SCP_URL".into(), state.app_settings().url(&route.host, &template.program.prefix));
     }
     if let Job::Web(index) = instance.job {
-        set("CF_INSTANCE_INDEX", index.to_string());
+        env.insert("CF_INSTANCE_INDEX".into(), index.to_string());
     }
 
     let services = template
         .databases
         .iter()
         .map(|(engine, binding)| (label(*engine), [service(state, *engine, binding)]));
-    set("VCAP_SERVICES", json!(services.collect::<BTreeMap<_, _>>()).to_string());
+    env.insert("VCAP_SERVICES".into(), json!(services.collect::<BTreeMap<_, _>>()).to_string());
 
     if let Some((engine, binding)) = template.databases.first_key_value() {
-        set("DATABASE_URL", url(*engine, binding));
-        set("DB_HOST", HOST.into());
-        set("DB_PORT", engine.port().to_string());
-        set("DB_NAME", binding.schema.to_string());
-        set("DB_USER", binding.user.to_string());
-        set("DB_PASSWORD", binding.password.clone());
-    }
-
-    let is_composed = template.program.is_composed();
-    // Services with their own images get only the `SCP_` variables, because vendors' images give their own
-    // meaning to names such as `PORT` and `DB_HOST`.
-    env.retain(|name, _| !is_composed || name.starts_with("SCP_"));
-    env.extend(template.env.clone());
-
-    if !is_composed {
-        env.insert("PORT".into(), PORT.to_string());
+        env.insert("DATABASE_URL".into(), url(*engine, binding));
+        env.insert("DB_HOST".into(), HOST.into());
+        env.insert("DB_PORT".into(), engine.port().to_string());
+        env.insert("DB_NAME".into(), binding.schema.to_string());
+        env.insert("DB_USER".into(), binding.user.to_string());
+        env.insert("DB_PASSWORD".into(), binding.password.clone());
     }
 
     env

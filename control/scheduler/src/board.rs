@@ -63,6 +63,29 @@ impl Slot<'_> {
     }
 }
 
+/// Numbers the zones in the order in which they are first seen.
+#[derive(Default)]
+struct ZoneIndexes<'a> {
+    /// Each zone with its index, sorted by name. There are few zones, and every node needs a lookup.
+    by_name: Vec<(&'a Name, usize)>,
+}
+
+impl<'a> ZoneIndexes<'a> {
+    fn find_or_add(&mut self, name: &'a Name) -> usize {
+        match self.by_name.binary_search_by(|(zone, _)| (*zone).cmp(name)) {
+            Ok(at) => {
+                let (_, index) = self.by_name[at];
+                index
+            }
+            Err(at) => {
+                let index = self.by_name.len();
+                self.by_name.insert(at, (name, index));
+                index
+            }
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct Board<'a> {
     state: &'a State,
@@ -85,37 +108,25 @@ pub(crate) struct Board<'a> {
 
 impl<'a> Board<'a> {
     pub(crate) fn new(state: &'a State) -> Self {
-        // Zones by name. There are few zones, and every node needs a lookup.
-        let mut zones: Vec<(&Name, usize)> = Vec::new();
+        let mut zones = ZoneIndexes::default();
         // Both maps have one entry per node, ordered by node id.
         let slots = state.nodes.values().zip(&state.derived.allocated).map(|(node, (id, allocated))| {
             assert_eq!(node.id, *id, "each node has its sum");
-            let name = &node.profile.zone;
-            let next = zones.len();
-            let at = zones.binary_search_by(|(zone, _)| (*zone).cmp(name)).unwrap_or_else(|at| {
-                zones.insert(at, (name, next));
-                at
-            });
-            let (_, zone) = zones[at];
+            let zone = zones.find_or_add(&node.profile.zone);
             Slot { node, offered: state.offered(node), free: state.free_beside(node, *allocated), zone }
         });
-
         let slots: Vec<Slot<'_>> = slots.collect();
-        let lifted = BTreeSet::new();
-        let bound = BTreeMap::new();
-        let order = None;
 
-        let copies = BTreeMap::new();
         let looks_left = slots.len() * LOOKS_PER_NODE;
         Self {
             state,
             slots,
-            zones: zones.len(),
+            zones: zones.by_name.len(),
             looks_left,
-            order,
-            copies,
-            lifted,
-            bound,
+            order: None,
+            copies: BTreeMap::new(),
+            lifted: BTreeSet::new(),
+            bound: BTreeMap::new(),
             homes: BTreeMap::new(),
         }
     }
@@ -134,7 +145,7 @@ impl<'a> Board<'a> {
             return None;
         }
 
-        self.put_in_order(vm.spec.image);
+        self.index_image_copies(vm.spec.image);
         let board = &*self;
         let zone_mates = self.zone_mates(vm);
         let mut walk = Walk { board, vm, zone_mates, skip: &skip, best: None };
@@ -143,7 +154,9 @@ impl<'a> Board<'a> {
             walk.through(assigned, ImageDistance::Assigned);
         }
 
-        board.order.iter().for_each(|order| walk.through(order, ImageDistance::Elsewhere));
+        if let Some(order) = &board.order {
+            walk.through(order, ImageDistance::Elsewhere);
+        }
         walk.best.map(|rank| rank.node)
     }
 
@@ -185,26 +198,27 @@ impl<'a> Board<'a> {
         best.map(|rank| rank.node)
     }
 
-    fn put_in_order(&mut self, image: ImageId) {
+    /// Adds the image to `copies`, unless it is there already.
+    fn index_image_copies(&mut self, image: ImageId) {
         if self.copies.contains_key(&image) {
             return;
         }
         let Some(replicas) = self.state.compute.images.get(&image).map(|image| &image.replicas) else {
             return;
         };
-        let mut near = vec![ImageDistance::Elsewhere; self.slots.len()];
+        let mut distances = vec![ImageDistance::Elsewhere; self.slots.len()];
 
         // Slots and replicas are both ordered by node id.
         let mut slots = self.slots.iter().enumerate().peekable();
         for (node, status) in replicas {
             while slots.next_if(|(_, slot)| slot.node.id < *node).is_some() {}
             if let Some((at, _)) = slots.next_if(|(_, slot)| slot.node.id == *node) {
-                near[at] = status.into();
+                distances[at] = status.into();
             }
         }
 
         let order = self.order.get_or_insert_with(|| NodeOrder::of(&self.slots));
-        let part = |distance| order.part(|at| near[at] == distance);
+        let part = |distance| order.part(|at| distances[at] == distance);
         self.copies.insert(image, [part(ImageDistance::Held), part(ImageDistance::Assigned)]);
     }
 
@@ -264,7 +278,7 @@ impl<'a> Board<'a> {
     pub(crate) fn bind(&mut self, vm: &'a Vm, node: NodeId) {
         if !scp_mutant::on("capacity-ignored") {
             let needs = self.needs(vm);
-            self.change(node, |free| free.minus(needs));
+            self.change_free(node, |free| free.minus(needs));
         }
 
         if let Some(group) = group_of(vm) {
@@ -281,7 +295,7 @@ impl<'a> Board<'a> {
         let Some(node) = vm.node() else { return };
         let Some(offered) = self.slot(node).map(|slot| slot.offered) else { return };
         let takes = self.state.takes(vm).plus(self.state.vm_overhead(vm));
-        self.change(node, |free| free.plus(takes).at_most(offered));
+        self.change_free(node, |free| free.plus(takes).at_most(offered));
         self.lifted.insert(vm.id);
     }
 
@@ -292,16 +306,18 @@ impl<'a> Board<'a> {
 
     /// Reserves resources on the node for the rest of the round.
     pub(crate) fn take(&mut self, node: NodeId, takes: Resources) {
-        self.change(node, |free| free.minus(takes));
+        self.change_free(node, |free| free.minus(takes));
     }
 
-    fn change(&mut self, node: NodeId, free: impl Fn(Resources) -> Resources) {
+    fn change_free(&mut self, node: NodeId, free: impl Fn(Resources) -> Resources) {
         let Some(at) = self.position(node) else { return };
         let before = self.slots[at];
         let after = Slot { free: free(before.free), ..before };
         self.slots[at] = after;
         let orders = self.order.iter_mut().chain(self.copies.values_mut().flatten());
-        orders.for_each(|order| order.moved(at, &before, &after));
+        for order in orders {
+            order.moved(at, &before, &after);
+        }
     }
 
     fn position(&self, node: NodeId) -> Option<usize> {
@@ -311,24 +327,25 @@ impl<'a> Board<'a> {
     /// Returns the other placed VMs of the VM's anti-affinity group, with their nodes.
     fn mates(&self, vm: &'a Vm) -> impl Iterator<Item = (NodeId, &'a Vm)> {
         let state = self.state;
-        let there = group_of(vm).into_iter().flat_map(move |(project, name)| state.group(project, name));
-        self.mates_among(vm, there)
+        let placed = group_of(vm).into_iter().flat_map(move |(project, name)| state.group(project, name));
+        self.mates_among(vm, placed)
     }
 
+    /// Corrects the mates that the state has `placed` for this round: drops the lifted ones, and adds the bound ones.
     fn mates_among<'b>(
         &'b self,
         vm: &'b Vm,
-        there: impl Iterator<Item = (NodeId, &'a Vm)> + 'b,
+        placed: impl Iterator<Item = (NodeId, &'a Vm)> + 'b,
     ) -> impl Iterator<Item = (NodeId, &'a Vm)> + 'b {
         let bound = group_of(vm).and_then(|group| self.bound.get(&group));
-        let there = there.filter(|(_, mate)| !self.lifted.contains(&mate.id));
-        there.chain(bound.into_iter().flatten().copied()).filter(|(_, mate)| mate.id != vm.id)
+        let placed = placed.filter(|(_, mate)| !self.lifted.contains(&mate.id));
+        placed.chain(bound.into_iter().flatten().copied()).filter(|(_, mate)| mate.id != vm.id)
     }
 
     /// Returns another VM of the same anti-affinity group that is on the node.
     fn rival(&self, vm: &'a Vm, node: NodeId) -> Option<&'a Vm> {
         let (project, name) = group_of(vm)?;
-        let there = self.state.group_on(project, name, node).map(|mate| (node, mate));
-        self.mates_among(vm, there).find(|(at, _)| *at == node).map(|(_, mate)| mate)
+        let placed = self.state.group_on(project, name, node).map(|mate| (node, mate));
+        self.mates_among(vm, placed).find(|(at, _)| *at == node).map(|(_, mate)| mate)
     }
 }

@@ -65,29 +65,34 @@ pub const LEADER_SETTLE_MS: u64 = 500;
 
 /// Returns the commands that declare nodes up or down, for at most `room` nodes, ordered by ID.
 pub(crate) fn health(state: &State, view: &View, room: usize) -> Vec<Command> {
-    let settled = view.now.since_ms(view.leader_since) >= LEADER_SETTLE_MS;
+    let is_settled = view.now.since_ms(view.leader_since) >= LEADER_SETTLE_MS;
     let suspicions = by_node(view);
-    let declare = |known: &Node| {
-        let node = known.id;
-        match suspicions.get(&node) {
-            Some(suspicion) if settled && known.is_up() && node != view.me => {
-                if !is_enough(state, view, suspicion) {
-                    return None;
-                }
-                Some(Command::MarkNodeDown(MarkNodeDown { node, evidence: suspicion.evidence.clone() }))
-            }
-            Some(_) => None,
-            None => {
-                let is_back = !known.is_up() && (view.heard.contains(&node) || node == view.me);
-                // The city's format level may have risen while the node was down. The node is then marked up
-                // only after it reports a release that can read this level.
-                let is_back = is_back && level::knows(known, state.level);
-                is_back.then_some(Command::MarkNodeUp(MarkNodeUp { node }))
-            }
-        }
+    let declare = |node: &Node| match suspicions.get(&node.id) {
+        Some(suspicion) if is_settled => declare_down(state, view, node, suspicion),
+        Some(_) => None,
+        None => declare_up(state, view, node),
     };
 
     state.nodes.values().filter_map(declare).take(room).collect()
+}
+
+/// Declares a suspected node down, if the evidence suffices.
+fn declare_down(state: &State, view: &View, node: &Node, suspicion: &Suspicion) -> Option<Command> {
+    if !node.is_up() || node.id == view.me || !is_enough(state, view, suspicion) {
+        return None;
+    }
+    Some(Command::MarkNodeDown(MarkNodeDown { node: node.id, evidence: suspicion.evidence.clone() }))
+}
+
+/// Declares a node up that was down, and responds again.
+fn declare_up(state: &State, view: &View, node: &Node) -> Option<Command> {
+    let is_back = !node.is_up() && (view.heard.contains(&node.id) || node.id == view.me);
+    // The city's format level may have risen while the node was down. The node is then marked up
+    // only after it reports a release that can read this level.
+    if !is_back || !level::knows(node, state.level) {
+        return None;
+    }
+    Some(Command::MarkNodeUp(MarkNodeUp { node: node.id }))
 }
 
 fn by_node(view: &View) -> BTreeMap<NodeId, &Suspicion> {
@@ -95,23 +100,22 @@ fn by_node(view: &View) -> BTreeMap<NodeId, &Suspicion> {
 }
 
 /// Whether the evidence suffices to declare a node down.
-fn is_enough(state: &State, view: &View, Suspicion { node: gone, evidence }: &Suspicion) -> bool {
-    let gone = *gone;
+fn is_enough(state: &State, view: &View, suspicion: &Suspicion) -> bool {
     if scp_mutant::on("evidence-not-required") {
         return true;
     }
 
-    if evidence.leader_silence_ms
-        < SILENCE_LEADER_MS * if scp_mutant::on("death-noticed-late") { 5 } else { 1 }
-    {
+    let evidence = &suspicion.evidence;
+    let delay_factor = if scp_mutant::on("death-noticed-late") { 5 } else { 1 };
+    if evidence.leader_silence_ms < SILENCE_LEADER_MS * delay_factor {
         return false;
     }
 
-    let counts = |observer: &NodeId| state.nodes.get(observer).is_some_and(Node::is_up);
-    let answers = evidence.observers.iter().filter(|(observer, _)| counts(observer));
+    let is_up = |observer: &NodeId| state.nodes.get(observer).is_some_and(Node::is_up);
+    let answers = evidence.observers.iter().filter(|(observer, _)| is_up(observer));
     let answers: Vec<u64> = answers.filter_map(|(_, silence)| *silence).collect();
     if answers.is_empty() {
-        return !state.nodes_up().any(|node| node.id != view.me && node.id != gone);
+        return !state.nodes_up().any(|node| node.id != view.me && node.id != suspicion.node);
     }
 
     let silent = answers.iter().filter(|silence| **silence >= SILENCE_MS_MIN).count();
@@ -141,10 +145,11 @@ pub fn vanishings(state: &State, view: &View) -> Vec<Vanishing> {
     let mut vanishings = Vec::new();
     for group in lost.chunk_by(|(a, _), (b, _)| b.since_ms(*a) <= VANISHING_MS) {
         let (last, _) = group.last().expect("chunk_by gives no empty chunks");
-        let large = group.len() > 1 && group.len() * 100 > nodes_before * BRAKE_PERCENT;
-        let explained = present * 2 > nodes_before && view.now.since_ms(*last) >= BRAKE_HOLD_MS;
+        let is_large = group.len() > 1 && group.len() * 100 > nodes_before * BRAKE_PERCENT;
+        let has_waited_with_majority =
+            present * 2 > nodes_before && view.now.since_ms(*last) >= BRAKE_HOLD_MS;
         let nodes = group.iter().map(|(_, node)| *node).collect();
-        let braked = large && !explained && !scp_mutant::on("brake-removed");
+        let braked = is_large && !has_waited_with_majority && !scp_mutant::on("brake-removed");
         vanishings.push(Vanishing { nodes, nodes_before, braked });
         nodes_before -= group.len();
     }

@@ -107,14 +107,16 @@ pub fn plan(state: &State, view: &View) -> Vec<Command> {
     });
 
     let mut misplaced: BTreeMap<NodeId, BTreeSet<Holding>> = BTreeMap::new();
-    for found in state.misplaced(view.now) {
-        misplaced.entry(found.node).or_default().insert(found.holding);
+    for violation in state.misplaced(view.now) {
+        misplaced.entry(violation.node).or_default().insert(violation.holding);
     }
 
     let round =
         Round { state, view, suspected, rising: rising.collect(), misplaced, local_apps: state.local_apps() };
     let mut board = Board::new(state);
-    commands.extend(place::place(&round, &mut board, COMMANDS_MAX / 4 * 3 - commands.len()));
+
+    let room = COMMANDS_MAX / 4 * 3 - commands.len();
+    commands.extend(place::place(&round, &mut board, room));
 
     let room = COMMANDS_MAX - commands.len();
     commands.extend(evacuate::evacuate(&round, &mut board, room));

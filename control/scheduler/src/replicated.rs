@@ -110,6 +110,15 @@ impl<'a> Replicated<'a> {
             return Some(self.assign(node, true));
         }
 
+        self.least_useful_spare(replicas, staying, round).map(|node| self.removal(node))
+    }
+
+    /// Returns the node of the replica to remove first, if any can be spared. `staying` counts those that stay.
+    fn least_useful_spare(self, replicas: &[Replica], staying: usize, round: &Round<'_>) -> Option<NodeId> {
+        let unit = self.unit();
+        let wanted = self.wanted();
+        let stays = |replica: &&Replica| self.stays(replica, round);
+
         let current = replicas.iter().filter(stays).filter(|replica| replica.has_everything).count();
         let spare = replicas.iter().filter(|replica| {
             // A replica that violates its data policy is removed once two others are current. It does not
@@ -127,7 +136,7 @@ impl<'a> Replicated<'a> {
                 && (is_up || !replicas.iter().any(|replica| self.shares_san(round.state, replica.node)));
             (stays(replica), replica.has_everything, is_apart, replica.usefulness)
         });
-        first.map(|replica| self.removal(replica.node))
+        first.map(|replica| replica.node)
     }
 
     pub(crate) fn stays(self, replica: &Replica, round: &Round<'_>) -> bool {

@@ -106,17 +106,17 @@ pub async fn look(folder: &str) -> Option<Option<Digest>> {
 
 /// Creates the repository if there is none yet, and adds the key unless the repository has it.
 pub async fn open(folder: &str, passphrase: &str, key: &str) -> Result<Digest> {
-    let found = look(folder).await.ok_or_else(|| failed(format!("{folder} is no folder")))?;
-    let people = Repository::new(folder, passphrase).await;
-    if people.hint == Hint::WrongPassword {
+    let existing = look(folder).await.ok_or_else(|| failed(format!("{folder} is no folder")))?;
+    let with_passphrase = Repository::new(folder, passphrase).await;
+    if with_passphrase.hint == Hint::WrongPassword {
         return Err(failed(WRONG_PASSPHRASE));
     }
 
-    let command: &[&str] = if found.is_none() { &["init"] } else { &["cat", "config", "--no-lock"] };
-    people.run(command).await?;
+    let command: &[&str] = if existing.is_none() { &["init"] } else { &["cat", "config", "--no-lock"] };
+    with_passphrase.run(command).await?;
 
-    if found.is_none() || !Repository::new(folder, key).await.opens().await {
-        people.add_key(key).await?;
+    if existing.is_none() || !Repository::new(folder, key).await.opens().await {
+        with_passphrase.add_key(key).await?;
     }
 
     let identity = look(folder).await.flatten();
@@ -144,6 +144,15 @@ struct Snapshot {
 }
 
 impl Snapshot {
+    /// The rest of the first tag that starts with `prefix`.
+    fn tag(&self, prefix: &str) -> Option<&str> {
+        self.tags.iter().find_map(|tag| tag.strip_prefix(prefix))
+    }
+
+    fn has_tag(&self, wanted: &str) -> bool {
+        self.tags.iter().any(|tag| tag == wanted)
+    }
+
     /// The volume's name if the backup is a single file `NAME.img`, as in releases up to 0.3.
     fn image_name(&self) -> Option<&str> {
         self.paths.first()?.trim_start_matches('/').strip_suffix(".img")
@@ -192,12 +201,14 @@ impl Repository {
 
     /// Runs a command that reads or writes metadata only.
     async fn run(&self, arguments: &[&str]) -> Result<String> {
-        self.finish(restic::spawn(self.command(Priority::Normal, arguments)).map_err(unstartable)?).await
+        let child = restic::spawn(self.command(Priority::Normal, arguments)).map_err(unstartable)?;
+        self.finish(child).await
     }
 
     /// Returns restic's output. A restic that makes no progress is killed.
     async fn finish(&self, child: Child) -> Result<String> {
-        stdout_or_error(self.progress.watch(child.id(), child.wait_with_output()).await?.map_err(failed)?)
+        let output = self.progress.watch(child.id(), child.wait_with_output()).await?.map_err(failed)?;
+        stdout_or_error(output)
     }
 
     /// Removes the locks of processes that have exited.
@@ -234,17 +245,15 @@ impl Repository {
 
         if let Some(now) = gone {
             let kept_ms = u64::from(keep) * u64::from(every.minutes()) * 60_000;
-            let (old, left): (Vec<_>, Vec<_>) = self
-                .snapshots(Some(&tags))
-                .await?
-                .into_iter()
-                .partition(|snapshot| now.since_ms(snapshot.time) > kept_ms);
+            let snapshots = self.snapshots(Some(&tags)).await?;
+            let (old, left): (Vec<_>, Vec<_>) =
+                snapshots.into_iter().partition(|snapshot| now.since_ms(snapshot.time) > kept_ms);
             self.forget_these(&old).await?;
             return Ok(left.len());
         }
 
         let keep_text = keep.to_string();
-        let (kept, recent) = match every {
+        let (keep_option, recent) = match every {
             Every::Hour => ("--keep-hourly", "1h"),
             Every::Day => ("--keep-daily", "1d"),
             Every::Week => ("--keep-weekly", "7d"),
@@ -252,7 +261,7 @@ impl Repository {
 
         // Keep all recent backups, so that an unscheduled backup stays for a while beside the scheduled one
         // of the same day.
-        let rule = [kept, &keep_text, "--keep-within", recent];
+        let rule = [keep_option, &keep_text, "--keep-within", recent];
         self.run(&[&["forget", "--group-by", "", "--tag", &tags], &rule[..]].concat()).await?;
         Ok(self.snapshots(Some(&tags)).await?.len())
     }
@@ -306,40 +315,44 @@ fn consistency_tag(consistency: SnapshotConsistency) -> &'static str {
     }
 }
 
+/// Reads a backup's description from its tags. Returns `None` if it is unfinished, or lacks a required tag.
 fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
-    let tag = |word: &str| snapshot.tags.iter().find_map(|tag| tag.strip_prefix(word));
-    let has_tag = |wanted: &str| snapshot.tags.iter().any(|tag| tag == wanted);
-    let name = tag("name:").or_else(|| snapshot.image_name())?;
+    if snapshot.has_tag(UNFINISHED) {
+        return None;
+    }
 
-    let set = || {
-        let mut consistencies =
-            [SnapshotConsistency::Crash, SnapshotConsistency::FileSystem, SnapshotConsistency::Stopped]
-                .into_iter();
-        let consistency = consistencies.find(|consistency| has_tag(consistency_tag(*consistency)))?;
-        Some(BackupSet { vm: tag("vm:")?.parse().ok()?, consistency, disks: tag("disks:")?.parse().ok()? })
-    };
-
-    let saved = SavedVolume {
+    let name = snapshot.tag("name:").or_else(|| snapshot.image_name())?;
+    let app_json = snapshot.tag(APP_TAG).and_then(|text| BASE64URL_NOPAD.decode(text.as_bytes()).ok());
+    Some(SavedVolume {
         id: snapshot.id.parse().ok()?,
-        volume: tag("volume:")?.parse().ok()?,
-        project: tag("project:")?.parse().ok()?,
+        volume: snapshot.tag("volume:")?.parse().ok()?,
+        project: snapshot.tag("project:")?.parse().ok()?,
         name: Name::new(name).ok()?,
         at: snapshot.time,
-        size_bytes: tag("bytes:")?.parse().ok()?,
-        boots: has_tag("boots"),
-        set: set(),
-        last_app: tag(APP_TAG)
-            .and_then(|text| serde_json::from_slice(&BASE64URL_NOPAD.decode(text.as_bytes()).ok()?).ok()),
-    };
+        size_bytes: snapshot.tag("bytes:")?.parse().ok()?,
+        boots: snapshot.has_tag("boots"),
+        set: backup_set(snapshot),
+        last_app: app_json.and_then(|json| serde_json::from_slice(&json).ok()),
+    })
+}
 
-    if has_tag(UNFINISHED) { None } else { Some(saved) }
+fn backup_set(snapshot: &Snapshot) -> Option<BackupSet> {
+    let consistency =
+        [SnapshotConsistency::Crash, SnapshotConsistency::FileSystem, SnapshotConsistency::Stopped]
+            .into_iter()
+            .find(|consistency| snapshot.has_tag(consistency_tag(*consistency)))?;
+    Some(BackupSet {
+        vm: snapshot.tag("vm:")?.parse().ok()?,
+        consistency,
+        disks: snapshot.tag("disks:")?.parse().ok()?,
+    })
 }
 
 fn stdout_or_error(output: Output) -> Result<String> {
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(error_from_stderr(&String::from_utf8_lossy(&output.stderr))),
+    if !output.status.success() {
+        return Err(error_from_stderr(&String::from_utf8_lossy(&output.stderr)));
     }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 fn unstartable(error: io::Error) -> FolderError {
@@ -347,14 +360,16 @@ fn unstartable(error: io::Error) -> FolderError {
 }
 
 fn error_from_stderr(why: &str) -> FolderError {
-    match why {
-        _ if why.contains("already locked") => FolderError::Busy,
-        _ if why.contains("failed to execute restic") || why.contains("restic: No such file") => {
-            failed("restic is missing on that server; install it there: apt-get install restic")
-        }
-        _ if why.contains("wrong password") => failed(WRONG_PASSPHRASE),
-        _ if why.contains("no space left") => failed(FULL),
-        _ => failed(last_words(why)),
+    if why.contains("already locked") {
+        FolderError::Busy
+    } else if why.contains("failed to execute restic") || why.contains("restic: No such file") {
+        failed("restic is missing on that server; install it there: apt-get install restic")
+    } else if why.contains("wrong password") {
+        failed(WRONG_PASSPHRASE)
+    } else if why.contains("no space left") {
+        failed(FULL)
+    } else {
+        failed(last_words(why))
     }
 }
 

@@ -122,12 +122,13 @@ impl Access {
             Backend::S3 { url, variables, authority, .. } => {
                 restic.envs(variables.clone()).env("NO_PROXY", "*");
                 if let Some(proxy) = Url::parse(url).ok().and_then(|url| outbound::proxy_for(&url)) {
-                    restic.envs(
-                        ["HTTP_PROXY", "HTTPS_PROXY"].map(|name| (name, outbound::url_with_login(&proxy))),
-                    );
+                    let proxy_url = outbound::url_with_login(&proxy);
+                    restic.env("HTTP_PROXY", &proxy_url).env("HTTPS_PROXY", &proxy_url);
                     restic.env("NO_PROXY", "localhost");
                 }
-                restic.args(authority.iter().map(|file| format!("--cacert={}", file.path())));
+                if let Some(file) = authority {
+                    restic.arg(format!("--cacert={}", file.path()));
+                }
                 format!("s3:{url}")
             }
             Backend::Rest { url, .. } => format!("rest:{url}"),

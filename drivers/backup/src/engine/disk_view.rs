@@ -51,19 +51,26 @@ enum Transfer {
     Write(Extent, Vec<u8>, ReplyWrite),
 }
 
+/// The bytes that an extent has in one block.
+struct Overlap {
+    /// The offset of the block in its disk.
+    block_offset: u64,
+    in_block: Range<usize>,
+    in_extent: Range<usize>,
+}
+
 impl Extent {
-    /// Splits the extent by block. Returns each block's offset, and the overlap as a range in the block and
-    /// as a range in the extent.
-    fn blocks(self) -> Vec<(u64, Range<usize>, Range<usize>)> {
+    fn split_by_block(self) -> Vec<Overlap> {
         let end = self.offset + self.length;
-        let blocks =
-            (self.offset - self.offset % BLOCK_BYTES..end).step_by(BLOCK_BYTES as usize).map(|block| {
-                let from = block.max(self.offset);
-                let to = end.min(block + BLOCK_BYTES);
-                let within = |start: u64| (from - start) as usize..(to - start) as usize;
-                (block, within(block), within(self.offset))
-            });
-        blocks.collect()
+        let first_block = self.offset - self.offset % BLOCK_BYTES;
+
+        let overlaps = (first_block..end).step_by(BLOCK_BYTES as usize).map(|block_offset| {
+            let from = block_offset.max(self.offset);
+            let to = end.min(block_offset + BLOCK_BYTES);
+            let relative_to = |start: u64| (from - start) as usize..(to - start) as usize;
+            Overlap { block_offset, in_block: relative_to(block_offset), in_extent: relative_to(self.offset) }
+        });
+        overlaps.collect()
     }
 }
 
@@ -93,22 +100,22 @@ impl DiskView {
         match transfer {
             Transfer::Read(extent, reply) => {
                 let mut data = Vec::from(source.read(extent.disk, extent.offset, extent.length).await?);
-                for (offset, in_block, in_data) in extent.blocks() {
-                    if let Some(block) = self.overlay.get(&(extent.disk, offset)) {
-                        data[in_data].copy_from_slice(&block[in_block]);
+                for Overlap { block_offset, in_block, in_extent } in extent.split_by_block() {
+                    if let Some(block) = self.overlay.get(&(extent.disk, block_offset)) {
+                        data[in_extent].copy_from_slice(&block[in_block]);
                     }
                 }
                 reply.data(&data);
             }
             Transfer::Write(extent, data, reply) => {
-                for (offset, in_block, in_data) in extent.blocks() {
-                    let mut block = match self.overlay.remove(&(extent.disk, offset)) {
+                for Overlap { block_offset, in_block, in_extent } in extent.split_by_block() {
+                    let mut block = match self.overlay.remove(&(extent.disk, block_offset)) {
                         Some(block) => block,
                         None if in_block.len() as u64 == BLOCK_BYTES => vec![0; in_block.len()],
-                        None => source.read(extent.disk, offset, BLOCK_BYTES).await?.to_vec(),
+                        None => source.read(extent.disk, block_offset, BLOCK_BYTES).await?.to_vec(),
                     };
-                    block[in_block].copy_from_slice(&data[in_data]);
-                    self.overlay.insert((extent.disk, offset), block);
+                    block[in_block].copy_from_slice(&data[in_extent]);
+                    self.overlay.insert((extent.disk, block_offset), block);
                 }
 
                 if self.overlay.len() as u64 * BLOCK_BYTES > OVERLAY_BYTES_MAX {
@@ -133,6 +140,7 @@ struct Server {
 }
 
 impl Server {
+    /// Returns the inode number of the file `DISK-OFFSET-LENGTH`, which its first lookup assigns.
     fn inode_of(&self, name: &str) -> Option<u64> {
         let numbers = name.split('-').map(|part| part.parse().ok()).collect::<Option<Vec<u64>>>()?;
         let [disk, offset, length] = numbers[..] else { return None };

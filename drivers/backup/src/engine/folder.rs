@@ -55,9 +55,9 @@ struct Mount {
 /// Fails if the folder does not exist, or if `/etc/fstab` puts it on a file system that is not mounted.
 pub async fn inspect_folder(folder: &str) -> Result<FolderInfo> {
     // Entering the folder also triggers an automount.
-    let found = mounts(folder, &["--target=.", "--output=+AVAIL"]).await;
+    let lookup = mounts(folder, &["--target=.", "--output=+AVAIL"]).await;
     ensure_mounted(folder).await?;
-    let mount = match found {
+    let mount = match lookup {
         Ok(mut stacked) => stacked.pop().ok_or(Error::Missing)?,
         Err(Error::Failed(why)) => {
             return Err(Error::Invalid(texts::not_folder_on_server_mount(&folder, &why).into()));
@@ -66,10 +66,8 @@ pub async fn inspect_folder(folder: &str) -> Result<FolderInfo> {
     };
 
     let device = mount.source.unwrap_or_default();
-    let medium = match NETWORK_FILE_SYSTEMS.contains(&mount.fstype.as_str()) {
-        true => Medium::Network,
-        false => medium_of(&device).await,
-    };
+    let is_network = NETWORK_FILE_SYSTEMS.contains(&mount.fstype.as_str());
+    let medium = if is_network { Medium::Network } else { medium_of(&device).await };
     Ok(FolderInfo { medium, device, mount_point: mount.target, free_bytes: mount.avail })
 }
 
@@ -80,11 +78,13 @@ pub(super) async fn ensure_mounted(folder: &str) -> Result<()> {
     let is_mounted = |point: &Path| {
         mounted.iter().any(|mount| Path::new(&mount.target) == point && mount.fstype != "autofs")
     };
-    let mut points = configured.into_iter().map(|mount| mount.target);
-    match points.find(|point| Path::new(folder).starts_with(point) && !is_mounted(Path::new(point))) {
-        Some(point) => Err(Error::NotMounted(point)),
-        None => Ok(()),
+
+    for Mount { target, .. } in configured {
+        if Path::new(folder).starts_with(&target) && !is_mounted(Path::new(&target)) {
+            return Err(Error::NotMounted(target));
+        }
     }
+    Ok(())
 }
 
 async fn mounts(folder: &str, options: &[&str]) -> Result<Vec<Mount>> {
@@ -96,6 +96,7 @@ async fn mounts(folder: &str, options: &[&str]) -> Result<Vec<Mount>> {
 async fn medium_of(device: &str) -> Medium {
     let arguments = ["lsblk", "--inverse", "--noheadings", "--raw", "--output=RM,TRAN", "--", device];
     let disks = run_in("/", &arguments).await.unwrap_or_default();
+    // Each line has a device's removable flag (0 or 1) and its transport.
     let medium = disks.split_whitespace().find_map(|value| match value {
         "1" | "usb" => Some(Medium::Removable),
         "iscsi" | "fc" | "fcoe" => Some(Medium::Network),

@@ -108,8 +108,8 @@ impl Repository {
     pub async fn repair(&self, damage: &Damage, relayed: Option<&dyn Storage>) -> Result<()> {
         for prefix in &damage.corrupt_snapshots {
             let ids = self.snapshot_ids().await?;
-            let found = ids.into_iter().find(|id| id.to_string().starts_with(prefix.as_str()));
-            if let Some(id) = found {
+            let corrupt = ids.into_iter().find(|id| id.to_string().starts_with(prefix.as_str()));
+            if let Some(id) = corrupt {
                 self.quarantine(self.name.file(FileKind::Snapshot, id), relayed).await?;
             }
         }
@@ -145,19 +145,7 @@ impl Repository {
         let mut broken = Vec::new();
         // restic stops at the first missing blob without naming its snapshot, so bisect each set of snapshots that fails.
         while let Some(group) = groups.pop() {
-            let ids: Vec<String> = group.iter().map(Digest::to_string).collect();
-            let mut arguments = vec!["stats", "--mode=raw-data", "--no-lock", "--quiet"];
-            arguments.extend(ids.iter().map(String::as_str));
-
-            let is_intact = self.inspect(&arguments).await.and_then(|exit| {
-                if exit.messages.lines().any(names_missing_blob) {
-                    Ok(false)
-                } else {
-                    exit.success().map(|_| true)
-                }
-            });
-
-            if !matches!(is_intact, Err(Error::Damaged(_))) && is_intact? {
+            if self.are_intact(group).await? {
                 continue;
             }
 
@@ -169,6 +157,25 @@ impl Repository {
         }
 
         Ok(broken)
+    }
+
+    /// Whether the directories of all these snapshots are readable, and the index has all their data.
+    async fn are_intact(&self, snapshots: &[Digest]) -> Result<bool> {
+        let ids: Vec<String> = snapshots.iter().map(Digest::to_string).collect();
+        let mut arguments = vec!["stats", "--mode=raw-data", "--no-lock", "--quiet"];
+        arguments.extend(ids.iter().map(String::as_str));
+
+        let outcome = match self.inspect(&arguments).await {
+            Ok(exit) if exit.messages.lines().any(names_missing_blob) => return Ok(false),
+            Ok(exit) => exit.success(),
+            Err(error) => Err(error),
+        };
+
+        match outcome {
+            Ok(_) => Ok(true),
+            Err(Error::Damaged(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Hides a corrupt file from restic without destroying it, because most of a pack is usually intact. In an S3
@@ -229,8 +236,13 @@ impl Repository {
             Backend::Rest { .. } => return Ok(()),
         };
 
-        let key = |file: &str| file.strip_prefix(&format!("{name}/keys/"))?.parse::<Digest>().ok();
-        for key in files.lines().map(key).collect::<Option<Vec<_>>>().unwrap_or_default() {
+        let parse_key = |file: &str| file.strip_prefix(&format!("{name}/keys/"))?.parse::<Digest>().ok();
+        let Some(keys) = files.lines().map(parse_key).collect::<Option<Vec<_>>>() else {
+            // Some file is not a key, so the repository is in use.
+            return Ok(());
+        };
+
+        for key in keys {
             self.quarantine(self.name.file(FileKind::Key, key), None).await?;
         }
 

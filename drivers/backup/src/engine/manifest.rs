@@ -67,12 +67,15 @@ impl Manifest {
 
     /// Whether this is the path of a listed file or segment.
     pub(super) fn lists(&self, path: &str) -> bool {
-        let listed_segment = || {
-            let volume: ResourceId = path.split('/').nth(1)?.parse().ok()?;
-            let index = Part::parse(path.rsplit('/').next()?)?.index;
-            Some(segment_path(volume, self.volumes.get(&volume)?.segment(index)?))
-        };
-        self.files.contains_key(path) || listed_segment().is_some_and(|listed| listed == path)
+        self.files.contains_key(path) || self.listed_segment_path(path).is_some_and(|listed| listed == path)
+    }
+
+    /// The path of the listed segment that has the volume and index of `volumes/VOLUME/GIB/INDEX-DIGEST`.
+    fn listed_segment_path(&self, path: &str) -> Option<String> {
+        let volume: ResourceId = path.split('/').nth(1)?.parse().ok()?;
+        let index = Part::parse(path.rsplit('/').next()?)?.index;
+        let segment = self.volumes.get(&volume)?.segment(index)?;
+        Some(segment_path(volume, segment))
     }
 
     /// The size of all files and segments.

@@ -122,8 +122,9 @@ pub(super) async fn run_tool(package: &'static str, command: &mut Command) -> Re
     command.env("LC_ALL", "C.UTF-8").kill_on_drop(true);
     let output = program::output(command, Limit::Deadline(QUICK_TIMEOUT)).await;
     let output = output.map_err(|error| Error::of_tool(package, error))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(Error::from_messages(&String::from_utf8_lossy(&output.stderr))),
+    if !output.status.success() {
+        return Err(Error::from_messages(&String::from_utf8_lossy(&output.stderr)));
     }
+
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

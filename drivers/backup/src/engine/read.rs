@@ -122,6 +122,23 @@ impl Mount {
         };
         Ok(joined.map_err(|_| lock(&self.process).give_up())?.map_err(io::Error::from)?)
     }
+
+    /// Finds the cause of a failed read of `path`. restic's messages say more than the read's own error.
+    fn explain_failure(&self, snapshot: Digest, path: &str, error: io::Error) -> Error {
+        let messages = lock(&self.process).messages();
+        if let Some(recognized) = Error::recognize(&messages) {
+            return recognized;
+        }
+
+        let error = lost_pack(&messages).map_or(error, io::Error::other);
+        let is_data_lost = error.kind() != io::ErrorKind::NotFound;
+        let why = if is_data_lost {
+            format!("its data on the target is damaged or lost: {error}")
+        } else {
+            format!("the snapshot {snapshot} lacks it, or was forgotten")
+        };
+        Error::Unreadable { path: path.to_owned(), why, is_data_lost }
+    }
 }
 
 async fn announces_mount(output: &mut ChildStdout) -> io::Result<bool> {
@@ -149,7 +166,7 @@ impl Reader {
         }
         let manifest = self.open(snapshot).await?.manifest;
         let compare =
-            move |root: PathBuf| count_listed(&root, "", &manifest).map(|found| found == manifest.entries());
+            move |root: PathBuf| count_listed(&root, "", &manifest).map(|count| count == manifest.entries());
         self.run(snapshot, "the list of files", compare).await
     }
 
@@ -167,21 +184,7 @@ impl Reader {
 
         // Retry with a new restic process. If the repository itself is gone, its start fails with that error.
         let mount = self.replace(mount).await?;
-        mount.run(snapshot, work).await?.map_err(|error| {
-            let messages = lock(&mount.process).messages();
-            let error = lost_pack(&messages).map_or(error, io::Error::other);
-            let is_data_lost = error.kind() != io::ErrorKind::NotFound;
-            let why = if is_data_lost {
-                format!("its data on the target is damaged or lost: {error}")
-            } else {
-                format!("the snapshot {snapshot} lacks it, or was forgotten")
-            };
-            Error::recognize(&messages).unwrap_or_else(|| Error::Unreadable {
-                path: path.to_owned(),
-                why,
-                is_data_lost,
-            })
-        })
+        mount.run(snapshot, work).await?.map_err(|error| mount.explain_failure(snapshot, path, error))
     }
 
     async fn replace(&self, failed: Arc<Mount>) -> Result<Arc<Mount>> {
@@ -210,10 +213,11 @@ fn count_listed(root: &Path, prefix: &str, manifest: &Manifest) -> io::Result<us
     for entry in fs::read_dir(root.join(prefix))? {
         let entry = entry?;
         let path = format!("{prefix}{}", entry.file_name().to_string_lossy());
-        count += match entry.file_type()?.is_dir() {
-            true => count_listed(root, &format!("{path}/"), manifest)?,
-            false => usize::from(manifest.lists(&path)),
-        };
+        if entry.file_type()?.is_dir() {
+            count += count_listed(root, &format!("{path}/"), manifest)?;
+        } else if manifest.lists(&path) {
+            count += 1;
+        }
     }
     Ok(count)
 }

@@ -129,7 +129,9 @@ impl Repository {
 
         let mut command = restic::command(priority, &[pin, wrapper].concat(), &self.password);
         self.target.access.configure(&mut command, &self.path);
-        command.envs(self.key_hint.iter().map(|key| ("RESTIC_KEY_HINT", key)));
+        if let Some(key) = &self.key_hint {
+            command.env("RESTIC_KEY_HINT", key);
+        }
         command.args(arguments).env("RESTIC_CACHE_DIR", self.cache());
         command
     }
@@ -221,14 +223,15 @@ impl Repository {
                 self.explain_absence().await?;
                 self.target.confirm(Intent::Read).await.map(|()| false)
             }
-            found => found.map(|_| true),
+            Err(error) => Err(error),
+            Ok(_) => Ok(true),
         }
     }
 
     pub(super) async fn create_if_missing(&self) -> Result<()> {
         let locks = &self.target.access.workspace.initializing;
         let lock = locks.lock().await.entry(self.target.id()).or_default().clone();
-        let _only = lock.lock().await;
+        let _guard = lock.lock().await;
 
         match self.id(Intent::Read).await {
             Err(Error::Missing) => {
@@ -238,7 +241,8 @@ impl Repository {
                 // Use repository format 2, which every supported version of restic reads.
                 self.run(Effort::Metadata, &["init", "--repository-version=2"]).await.map(drop)
             }
-            found => found.map(drop),
+            Err(error) => Err(error),
+            Ok(_) => Ok(()),
         }
     }
 

@@ -50,15 +50,13 @@ impl Repository {
     /// Saves the tree as a snapshot. Creates the repository if the target lacks it; two servers must not do
     /// that concurrently. A parent snapshot that is missing is ignored.
     pub async fn save(&self, tree: Tree, options: &SaveOptions) -> Result<Saved> {
-        if let Some(tag) =
-            options.tags.iter().find(|tag| tag.is_empty() || tag.contains(',') || tag.trim() != tag.as_str())
-        {
+        if let Some(tag) = options.tags.iter().find(|tag| !is_valid_tag(tag)) {
             return Err(Error::Invalid(format!("{tag:?} cannot be the tag of a snapshot")));
         }
 
-        let tree =
-            Arc::new(spawn_blocking(move || tree.with_manifest_file()).await.map_err(io::Error::from)??);
-        let before = options.read_bytes.load(Ordering::Relaxed);
+        let tree = spawn_blocking(move || tree.with_manifest_file()).await.map_err(io::Error::from)??;
+        let tree = Arc::new(tree);
+        let read_before = options.read_bytes.load(Ordering::Relaxed);
         let mut exit = self.back_up(&tree, options, options.parent).await?;
 
         let mut doubtful = None;
@@ -77,15 +75,20 @@ impl Repository {
             tracing::warn!(%error, repository = %self.path, "a superseded snapshot was not forgotten");
         }
 
+        self.cache_maps(&tree).await;
+
+        let read_bytes = options.read_bytes.load(Ordering::Relaxed).saturating_sub(read_before);
+        Ok(Saved { snapshot, read_bytes, added_bytes: added_bytes + added })
+    }
+
+    /// Caches each volume's segment map. Errors are ignored, because the next backup can read the map from the
+    /// snapshot's manifest.
+    async fn cache_maps(&self, tree: &Tree) {
         for (volume, map) in &tree.manifest().volumes {
             let path = self.map_path(*volume);
             let map = map.clone();
-            // Cache the volume's segment map. Errors are ignored, because the next backup can read the map
-            // from the snapshot's manifest.
             let _ = spawn_blocking(move || write_map(&path, &map)).await;
         }
-        let read_bytes = options.read_bytes.load(Ordering::Relaxed).saturating_sub(before);
-        Ok(Saved { snapshot, read_bytes, added_bytes: added_bytes + added })
     }
 
     /// Runs restic until it has saved a snapshot. Each cause of failure is repaired at most once.
@@ -162,10 +165,9 @@ impl Repository {
         }
 
         let listed = self.snapshots().await?.snapshots;
-        Ok((
-            only_match(listed.into_iter().map(|snapshot| snapshot.id), &snapshot_id).ok_or_else(unknown)?,
-            data_added,
-        ))
+        let id =
+            only_match(listed.into_iter().map(|snapshot| snapshot.id), &snapshot_id).ok_or_else(unknown)?;
+        Ok((id, data_added))
     }
 
     /// Expands a short snapshot id from the file names in restic's cache, which avoids running restic.
@@ -190,6 +192,10 @@ impl Repository {
     fn map_path(&self, volume: ResourceId) -> PathBuf {
         self.cache().join(format!("volume-{volume}.json.zst"))
     }
+}
+
+fn is_valid_tag(tag: &str) -> bool {
+    !tag.is_empty() && !tag.contains(',') && tag.trim() == tag
 }
 
 fn only_match(ids: impl Iterator<Item = Digest>, prefix: &str) -> Option<Digest> {

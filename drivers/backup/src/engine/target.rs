@@ -38,6 +38,15 @@ pub struct SealedBlob {
     pub time: Timestamp,
 }
 
+impl SealedBlob {
+    fn from_tags(snapshot: &Snapshot) -> Option<Self> {
+        let sealed = BASE64.decode(snapshot.tag("sealed")?.as_bytes()).ok()?;
+        let directory = snapshot.tag("directory").and_then(KeyDirectory::parse);
+        let label = snapshot.tag("label")?.to_owned();
+        Some(Self { label, sealed, directory, time: snapshot.time })
+    }
+}
+
 impl Target {
     /// Refers to an initialized backup target, given the [`id`](Self::id) that was recorded when it was prepared.
     pub fn new(access: Access, id: Digest) -> Self {
@@ -149,7 +158,10 @@ impl Target {
     pub async fn store_sealed(&self, blob: &SealedBlob) -> Result<()> {
         let mut tags =
             vec![format!("label:{}", blob.label), format!("sealed:{}", BASE64.encode(&blob.sealed))];
-        tags.extend(blob.directory.map(|directory| format!("directory:{directory}")));
+        if let Some(directory) = blob.directory {
+            tags.push(format!("directory:{directory}"));
+        }
+
         let options = SaveOptions { tags, time: blob.time, ..SaveOptions::default() };
         self.recovery().save(Tree::new(serde_json::Value::Null), &options).await.map(drop)
     }
@@ -157,19 +169,9 @@ impl Target {
     /// The readable entries, oldest first.
     pub async fn list_sealed(&self) -> Result<Vec<SealedBlob>> {
         let listing = self.recovery().snapshots().await?;
+        // An unreadable entry is an error only if no entry is readable.
         let snapshots = if listing.snapshots.is_empty() { listing.all()? } else { listing.snapshots };
-
-        let blob = |snapshot: &Snapshot| {
-            let sealed = BASE64.decode(snapshot.tag("sealed")?.as_bytes()).ok()?;
-            let directory = snapshot.tag("directory").and_then(KeyDirectory::parse);
-            Some(SealedBlob {
-                label: snapshot.tag("label")?.to_owned(),
-                sealed,
-                directory,
-                time: snapshot.time,
-            })
-        };
-        Ok(snapshots.iter().filter_map(blob).collect())
+        Ok(snapshots.iter().filter_map(SealedBlob::from_tags).collect())
     }
 
     /// Removes all entries with this label.

@@ -95,10 +95,8 @@ impl Tree {
         F: Future<Output = io::Result<ByteStream>> + Send + 'static,
     {
         let open: Open = Box::new(move || stream::once(open()).try_flatten().and_then(paced).boxed());
-        self.insert(
-            path,
-            Node::File { path: path.to_owned(), stat: Stat { size, ..Stat::default() }, open },
-        )?;
+        let stat = Stat { size, ..Stat::default() };
+        self.insert(path, Node::File { path: path.to_owned(), stat, open })?;
         self.manifest.files.insert(path.to_owned(), size);
         Ok(())
     }
@@ -176,7 +174,8 @@ impl Tree {
             (Node::Directory(children), _) => children.get(name).copied().map(Entry::Node),
             (Node::Volume { .. }, Entry::Node(at)) => Some(Entry::Gib(at, name.parse().ok()?)),
             (Node::Volume { map, .. }, Entry::Gib(at, _)) => {
-                Some(Entry::Segment(at, map.segment(Part::parse(name)?.index)?.index))
+                let segment = map.segment(Part::parse(name)?.index)?;
+                Some(Entry::Segment(at, segment.index))
             }
             (Node::File { .. }, _) | (_, Entry::Segment(..)) => None,
         }
@@ -193,21 +192,14 @@ impl Tree {
                 Box::new(children.iter().skip(skipped).map(|(name, at)| (name.clone(), Entry::Node(*at))))
             }
             (Node::Volume { map, .. }, Entry::Node(at)) => {
-                let first_from = move |gib: u64| {
-                    map.segments_in(gib * SEGMENTS_PER_GIB..u64::MAX)
-                        .first()
-                        .map(|segment| segment.index / SEGMENTS_PER_GIB)
-                };
-                let gibs = iter::successors(first_from(0), move |gib| first_from(gib + 1));
+                let gibs = gibs_with_data(map);
                 Box::new(gibs.skip(skipped).map(move |gib| (gib_name(gib), Entry::Gib(at, gib))))
             }
             (Node::Volume { map, .. }, Entry::Gib(at, gib)) => {
                 let segments = map.segments_in(gib * SEGMENTS_PER_GIB..(gib + 1) * SEGMENTS_PER_GIB);
+                let segments = segments.iter().skip(skipped);
                 Box::new(
-                    segments
-                        .iter()
-                        .skip(skipped)
-                        .map(move |segment| (segment.to_string(), Entry::Segment(at, segment.index))),
+                    segments.map(move |segment| (segment.to_string(), Entry::Segment(at, segment.index))),
                 )
             }
             (Node::File { .. }, _) | (_, Entry::Segment(..)) => Box::new(iter::empty()),
@@ -229,6 +221,15 @@ impl Tree {
             (Node::Directory(_) | Node::Volume { .. }, _) => None,
         }
     }
+}
+
+/// The numbers of a volume's subdirectories, in ascending order. A GiB without a segment has none.
+fn gibs_with_data(map: &VolumeMap) -> impl Iterator<Item = u64> {
+    let first_from = move |gib: u64| {
+        let segment = map.segments_in(gib * SEGMENTS_PER_GIB..u64::MAX).first()?;
+        Some(segment.index / SEGMENTS_PER_GIB)
+    };
+    iter::successors(first_from(0), move |gib| first_from(gib + 1))
 }
 
 async fn paced(piece: Bytes) -> io::Result<Bytes> {

@@ -82,11 +82,15 @@ pub(super) fn mount_detached(
     let device = OwnedFd::from(File::options().read(true).write(true).open("/dev/fuse")?);
     let context = fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
     let fd = device.as_raw_fd().to_string();
+    // The root's mode is `S_IFDIR` in octal.
     for (key, value) in [("fd", fd.as_str()), ("rootmode", "40000"), ("user_id", "0"), ("group_id", "0")] {
         fsconfig_set_string(&context, key, value)?;
     }
 
-    options.iter().try_for_each(|option| fsconfig_set_flag(&context, *option))?;
+    for option in options {
+        fsconfig_set_flag(&context, *option)?;
+    }
+
     fsconfig_create(&context)?;
     let mount = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, flags)?;
 
@@ -220,6 +224,7 @@ async fn next_piece(contents: &mut Contents, position: u64) -> io::Result<Bytes>
 
 /// Computes an inode number. Its low 32 bits identify the tree node, and its high 32 bits the entry within a
 /// volume. restic stores inode numbers, so that of a segment must not depend on which other segments exist.
+/// Within a volume, subdirectories have odd numbers and segments even ones. The root's inode number must be 1.
 fn inode(entry: Entry) -> u64 {
     let (at, part) = match entry {
         Entry::Node(at) => (at, 0),

@@ -99,6 +99,7 @@ impl Storage for PartnerStorage {
             let RepositoryReply::Page { files, next } = storage.send(request).await? else {
                 return Err(unexpected());
             };
+            // A cursor that does not advance would make the listing endless.
             if next.is_some() && next <= after {
                 return Err(unexpected());
             }
@@ -137,11 +138,8 @@ impl Storage for PartnerStorage {
                 buffer.extend_from_slice(&fitting);
 
                 let bytes = std::mem::replace(&mut buffer, Vec::with_capacity(CHUNK_BYTES)).into();
-                staging.push(spawn(self.clone().change(RepositoryRequest::Stage(FilePart {
-                    file,
-                    offset,
-                    bytes,
-                }))));
+                let request = RepositoryRequest::Stage(FilePart { file, offset, bytes });
+                staging.push(spawn(self.clone().change(request)));
                 offset += PART_BYTES;
 
                 if staging.len() == IN_FLIGHT_PER_FILE

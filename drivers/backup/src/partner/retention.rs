@@ -35,9 +35,8 @@ pub(super) struct Retention {
 
 impl Retention {
     pub(super) fn load(target: &Path) -> io::Result<Option<Self>> {
-        Ok(found(fs::read(target.join(RETENTION)))?
-            .map(|json| serde_json::from_slice::<Self>(&json))
-            .transpose()?)
+        let Some(json) = found(fs::read(target.join(RETENTION)))? else { return Ok(None) };
+        Ok(Some(serde_json::from_slice(&json)?))
     }
 
     pub(super) fn with_lock_period(self, lock_s: u64, limits: Limits) -> Self {
@@ -89,9 +88,11 @@ impl Expiry<'_> {
             return Ok(());
         }
         let Some(retention) = Retention::load(self.root)? else { return Ok(()) };
+        // The oldest possible file has the longest lock period.
         let idle_s = keep_s_max.unwrap_or(retention.keep_s_max).max(retention.lock_s_of(Timestamp(0)));
         self.remove_renamed()?;
 
+        // `None` stands for the target's root among the directories, and for the city among the projects.
         let mut has_city = false;
         for directory in key_directories(self.root)?.into_iter().map(Some).chain([None]) {
             let top = match directory {

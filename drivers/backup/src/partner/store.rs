@@ -132,18 +132,20 @@ impl<'a> HostedTarget<'a> {
         after: Option<Digest>,
     ) -> io::Result<RepositoryReply> {
         let dir = self.dir(repository).join(kind.path());
-        let mut page = Vec::<Digest>::new();
         let dirs: Vec<PathBuf> = match kind {
             FileKind::Config => {
                 let files = Vec::from_iter(self.entry(repository.config(), view)?);
                 return Ok(RepositoryReply::Page { files, next: None });
             }
-            FileKind::Pack => (after.unwrap_or_default().0[0]..=u8::MAX)
-                .map(|byte| dir.join(format!("{byte:02x}")))
-                .collect(),
+            FileKind::Pack => {
+                // Packs are in subdirectories that are named after the first byte of their ids.
+                let first_byte = after.unwrap_or_default().0[0];
+                (first_byte..=u8::MAX).map(|byte| dir.join(format!("{byte:02x}"))).collect()
+            }
             FileKind::Key | FileKind::Lock | FileKind::Snapshot | FileKind::Index => vec![dir],
         };
 
+        let mut page = Vec::<Digest>::new();
         for dir in dirs {
             let listed = names(&dir)?.into_iter().filter_map(|name| name.parse::<Digest>().ok());
             page.extend(listed.filter(|name| Some(*name) > after));
@@ -182,13 +184,15 @@ impl<'a> HostedTarget<'a> {
             tracing::warn!(%error, city = %self.city, "the use of a hosted repository cannot be recorded");
         }
 
-        let mut bytes = vec![0u8; length.min(size.saturating_sub(offset)).min(CHUNK_BYTES as u64) as usize];
+        let length = length.min(size.saturating_sub(offset)).min(CHUNK_BYTES as u64);
+        let mut bytes = vec![0u8; length as usize];
         opened.read_exact_at(&mut bytes, offset)?;
         Ok(RepositoryReply::Part { size, bytes: bytes.into() })
     }
 
     fn record_use(&self, repository: RepositoryName, used: &mut u64) -> io::Result<()> {
-        set_modified(&self.open(&self.dir(repository).join(USED), used)?, self.limits.now)
+        let marker = self.open(&self.dir(repository).join(USED), used)?;
+        set_modified(&marker, self.limits.now)
     }
 
     fn set_lock_period(&self, seconds: u64, used: &mut u64) -> io::Result<()> {
@@ -275,7 +279,9 @@ impl<'a> HostedTarget<'a> {
         let size = |area: &str| size_of_tree(&self.dir(file.repository).join(area));
         let mut staged = 0;
         for name in names(&self.dir(file.repository).join(STAGED))? {
-            staged += if name.starts_with(file.kind.path()) { size(&format!("{STAGED}/{name}"))? } else { 0 };
+            if name.starts_with(file.kind.path()) {
+                staged += size(&format!("{STAGED}/{name}"))?;
+            }
         }
 
         let allowed = size(FileKind::Pack.path())? / PACK_BYTES_PER_INDEX_BYTE + CHUNK_BYTES as u64;
@@ -350,7 +356,9 @@ impl<'a> HostedTarget<'a> {
         // snapshots.
         let mut markers = names(&dir)?;
         markers.sort_unstable();
-        markers.iter().try_for_each(|name| remove(&dir.join(name), used))?;
+        for name in markers {
+            remove(&dir.join(name), used)?;
+        }
         sync_dir(&dir)
     }
 
@@ -368,7 +376,9 @@ impl<'a> HostedTarget<'a> {
         for dir in missing.into_iter().rev() {
             DirBuilder::new().mode(0o700).create(dir)?;
             sync_dir(dir.parent().unwrap_or(dir))?;
-            *used += if dir == self.store.root { 0 } else { BLOCK_BYTES };
+            if dir != self.store.root {
+                *used += BLOCK_BYTES;
+            }
         }
         Ok(())
     }

@@ -29,11 +29,12 @@ impl Repository {
 
     /// The snapshot whose unchanged segments the backup `next` reuses; `None` if the entire volume must be read.
     pub async fn parent(&self, next: &SavedVolume) -> Result<Option<Digest>> {
-        let mut all = self.snapshots(Some(&format!("volume:{}", next.volume))).await?;
-        all.retain(|stored| {
-            stored.image_name().is_none() && stored.time.0 / REREAD_MS == next.at.0 / REREAD_MS
-        });
-        Ok(all.iter().max_by_key(|snapshot| snapshot.time).and_then(|snapshot| snapshot.id.parse().ok()))
+        let period = next.at.0 / REREAD_MS;
+        let mut candidates = self.snapshots(Some(&format!("volume:{}", next.volume))).await?;
+        candidates.retain(|stored| stored.image_name().is_none() && stored.time.0 / REREAD_MS == period);
+
+        let newest = candidates.iter().max_by_key(|snapshot| snapshot.time);
+        Ok(newest.and_then(|snapshot| snapshot.id.parse().ok()))
     }
 
     /// Saves a tree with one volume, and reads it back. Returns the bytes that it has added.
@@ -72,11 +73,10 @@ impl Repository {
 
     async fn contents(self, engine: engine::Repository, saved: SavedVolume) -> Result<ByteStream> {
         let snapshot = saved.id.to_string();
-        let all = self.snapshots(None).await?;
-        if all.iter().any(|stored| stored.id == snapshot && stored.image_name().is_some()) {
-            return Ok(Dump { repository: self, snapshot, path: format!("/{}.img", saved.name) }
-                .into_stream()
-                .boxed());
+        let snapshots = self.snapshots(None).await?;
+        if snapshots.iter().any(|stored| stored.id == snapshot && stored.image_name().is_some()) {
+            let dump = Dump { repository: self, snapshot, path: format!("/{}.img", saved.name) };
+            return Ok(dump.into_stream().boxed());
         }
 
         with_holes(&Box::pin(engine.open(saved.id)).await?, &saved)
@@ -94,8 +94,11 @@ async fn read_back(engine: &engine::Repository, snapshot: Digest, volume: Resour
 
 fn with_holes(backup: &Backup, saved: &SavedVolume) -> Result<ByteStream> {
     let zeros = Bytes::from(vec![0; ZEROS_BYTES]);
+    // An empty extent at the end makes the volume's last hole a gap between extents, like the others.
+    let end = stream::iter([Ok((saved.size_bytes, Bytes::new()))]);
+    let extents = backup.volume(saved.volume, 0)?.chain(end);
+
     let mut position = 0_u64;
-    let extents = backup.volume(saved.volume, 0)?.chain(stream::iter([Ok((saved.size_bytes, Bytes::new()))]));
     let pieces = extents.map_err(io::Error::other).map_ok(move |(offset, bytes)| {
         let starts = (position..offset).step_by(ZEROS_BYTES);
         let zeros = zeros.clone();

@@ -30,15 +30,19 @@ enum Resource {
 impl Resource {
     fn parse(path: &str) -> Option<Self> {
         let (repository, rest) = RepositoryName::split(path.strip_prefix('/')?)?;
-        Some(match rest.split_once('/') {
-            None if rest.is_empty() => Self::Repository(repository),
-            None if rest == FileKind::Config.path() => Self::File(repository.config()),
-            None => return None,
-            Some((kind, "")) => Self::Directory(repository, FileKind::of_directory(kind)?),
-            Some((kind, name)) => {
-                Self::File(repository.file(FileKind::of_directory(kind)?, name.parse().ok()?))
-            }
-        })
+        if rest.is_empty() {
+            return Some(Self::Repository(repository));
+        }
+        if rest == FileKind::Config.path() {
+            return Some(Self::File(repository.config()));
+        }
+
+        let (directory, name) = rest.split_once('/')?;
+        let kind = FileKind::of_directory(directory)?;
+        if name.is_empty() {
+            return Some(Self::Directory(repository, kind));
+        }
+        Some(Self::File(repository.file(kind, name.parse().ok()?)))
     }
 }
 
@@ -87,6 +91,7 @@ impl Handler {
         }
     }
 
+    /// Publishes the latest error, but never replaces a refusal.
     fn record(&self, error: &VaultError) {
         self.error.send_modify(|last| {
             if !matches!(last, Some(VaultError::Failed(_))) {
@@ -169,10 +174,10 @@ impl Handler {
     }
 
     async fn read(&self, file: RepositoryFile, head: &Parts) -> Result<Response> {
-        let range = head
-            .headers
-            .get(header::RANGE)
-            .map_or(Some(0..u64::MAX), |value| parse_range(value.to_str().ok()?));
+        let range = match head.headers.get(header::RANGE) {
+            Some(value) => value.to_str().ok().and_then(parse_range),
+            None => Some(0..u64::MAX),
+        };
         let Some(Range { start, end }) = range else {
             return Ok(StatusCode::RANGE_NOT_SATISFIABLE.into_response());
         };

@@ -103,12 +103,7 @@ impl Bucket {
         };
 
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        let is_plain = bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
-        if !is_plain
-            || format!("{bucket}/{prefix}")
-                .split_terminator('/')
-                .any(|segment| matches!(segment, "" | "." | ".."))
-        {
+        if !is_valid_path(bucket, &prefix) {
             return Err(failed(texts::not_valid_bucket_prefix(&format!("{bucket}/{prefix}"))));
         }
 
@@ -116,15 +111,17 @@ impl Bucket {
             .ok()
             .and_then(|url| rusty_s3::Bucket::new(url, UrlStyle::Path, bucket.clone(), region.clone()).ok());
         let address = address.ok_or_else(|| failed(format!("{endpoint} is not an HTTP or HTTPS address")))?;
-        let http =
-            scp_host::outbound::http_client(authority.as_deref()).map_err(failed)?.redirect(Policy::none());
+
+        let http = scp_host::outbound::http_client(authority.as_deref())
+            .map_err(failed)?
+            .redirect(Policy::none())
+            .connect_timeout(CONNECT_TIMEOUT)
+            .read_timeout(SILENCE_MAX)
+            .build()
+            .map_err(transport_error)?;
 
         Ok(Self {
-            http: http
-                .connect_timeout(CONNECT_TIMEOUT)
-                .read_timeout(SILENCE_MAX)
-                .build()
-                .map_err(transport_error)?,
+            http,
             credentials: Arc::new(Credentials::new(access_key, secret_key)),
             address: Arc::new(address),
             prefix,
@@ -166,9 +163,9 @@ impl Bucket {
         let cause: String = cause.chars().filter(|c| !c.is_control()).take(MESSAGE_CHARACTERS_MAX).collect();
         let text = texts::s3_failed_in_bucket(&request.action, &self.address.name(), &cause.trim_end());
 
-        if status == StatusCode::TOO_MANY_REQUESTS
-            || status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
-        {
+        let is_transient = status == StatusCode::TOO_MANY_REQUESTS
+            || (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED);
+        if is_transient {
             return Err(VaultError::Unreachable(text.into()));
         }
 
@@ -195,8 +192,18 @@ impl Bucket {
             signed = signed.header(header::CONTENT_LENGTH, request.body.len()).body(request.body.clone());
         }
 
-        Ok(headers.fold(signed, |signed, (name, value)| signed.header(name, value)))
+        for (name, value) in headers {
+            signed = signed.header(name, value);
+        }
+        Ok(signed)
     }
+}
+
+/// Whether the bucket's name needs no escaping, and a URL keeps every segment of the path.
+fn is_valid_path(bucket: &str, prefix: &str) -> bool {
+    let is_plain = bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    let path = format!("{bucket}/{prefix}");
+    is_plain && !path.split_terminator('/').any(|segment| matches!(segment, "" | "." | ".."))
 }
 
 fn remedy(code: &str) -> Text {

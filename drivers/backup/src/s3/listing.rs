@@ -106,13 +106,13 @@ impl Pager {
         let request = request.query("prefix", &self.prefix).query("max-keys", PAGE_ENTRIES);
         let page: Page = xml(self.bucket.send(request).await?).await?;
         for version in page.contents.into_iter().chain(page.version) {
-            if let Some(object) = self.object(&version.key) {
+            if let Some(object) = self.find_or_add(&version.key) {
                 object.versions.push(version);
             }
         }
 
         for marker in page.delete_marker {
-            if let Some(object) = self.object(&marker.key) {
+            if let Some(object) = self.find_or_add(&marker.key) {
                 object.markers.push(marker);
             }
         }
@@ -134,19 +134,19 @@ impl Pager {
             }
 
             self.cursor = Some(next);
-            self.objects.extend(complete.pop_last());
+            if let Some((key, unfinished)) = complete.pop_last() {
+                self.objects.insert(key, unfinished);
+            }
         }
 
         Ok(Some(complete.into_values().collect()))
     }
 
-    fn object(&mut self, key: &str) -> Option<&mut Object> {
+    /// Returns `None` if the key is not that of a restic file.
+    fn find_or_add(&mut self, key: &str) -> Option<&mut Object> {
         let file = RepositoryFile::parse(key.strip_prefix(self.bucket.prefix.as_str())?)?;
-        Some(self.objects.entry(key.into()).or_insert(Object {
-            file,
-            versions: Vec::new(),
-            markers: Vec::new(),
-        }))
+        let empty = Object { file, versions: Vec::new(), markers: Vec::new() };
+        Some(self.objects.entry(key.into()).or_insert(empty))
     }
 }
 

@@ -65,17 +65,9 @@ impl Bucket {
     }
 
     async fn revive_object(&self, object: Object) -> Result<()> {
-        let Some(original) = visible(&object, None) else { return Ok(()) };
+        let Some(original) = visible_original(&object, None) else { return Ok(()) };
         if self.is_overwritten(&object).await? {
-            let mut source = self.url(object.file);
-            source.query_pairs_mut().append_pair("versionId", &original.version_id);
-            let source = format!("{}?{}", source.path(), source.query().unwrap_or_default());
-            let request = Request::new(Method::Put, "PutObject").object(object.file, "");
-            let reply = small_body(self.send(request.header("x-amz-copy-source", &source)).await?).await?;
-            // Check the body, because S3 can fail a copy after it has sent status 200.
-            if !String::from_utf8_lossy(&reply).contains("<CopyObjectResult") {
-                return Err(VaultError::Unreachable(format!("the S3 server failed to copy {}", object.file)));
-            }
+            self.copy_to_current(object.file, original).await?;
         }
 
         // Remove the newest marker last, so that an interruption does not make the deletion look older.
@@ -86,6 +78,23 @@ impl Bucket {
         Ok(())
     }
 
+    /// Adds a copy of a version as the file's current one.
+    async fn copy_to_current(&self, file: RepositoryFile, version: &Version) -> Result<()> {
+        let mut source = self.url(file);
+        source.query_pairs_mut().append_pair("versionId", &version.version_id);
+        let source = format!("{}?{}", source.path(), source.query().unwrap_or_default());
+
+        let request =
+            Request::new(Method::Put, "PutObject").object(file, "").header("x-amz-copy-source", &source);
+        let reply = small_body(self.send(request).await?).await?;
+
+        // Check the body, because S3 can fail a copy after it has sent status 200.
+        if !String::from_utf8_lossy(&reply).contains("<CopyObjectResult") {
+            return Err(VaultError::Unreachable(format!("the S3 server failed to copy {file}")));
+        }
+        Ok(())
+    }
+
     /// Whether an object's original contents were replaced. With server-side encryption, equal contents can
     /// have different ETags; that may cost a needless copy, but must not block a repository.
     async fn is_overwritten(&self, object: &Object) -> Result<bool> {
@@ -93,8 +102,10 @@ impl Bucket {
         if object.file.kind != FileKind::Config || newest.size != original.size {
             return Ok(newest.e_tag != original.e_tag);
         }
-        let newest = small_body(self.send(get(object.file, newest)).await?).await?;
-        Ok(newest != small_body(self.send(get(object.file, original)).await?).await?)
+
+        let newest_contents = small_body(self.send(get(object.file, newest)).await?).await?;
+        let original_contents = small_body(self.send(get(object.file, original)).await?).await?;
+        Ok(newest_contents != original_contents)
     }
 }
 
@@ -102,7 +113,7 @@ fn get(file: RepositoryFile, version: &Version) -> Request {
     Request::new(Method::Get, "GetObjectVersion").object(file, &version.version_id)
 }
 
-fn visible(object: &Object, to: Option<Timestamp>) -> Option<&Version> {
+fn visible_original(object: &Object, to: Option<Timestamp>) -> Option<&Version> {
     object.original().filter(|original| {
         object.file.kind != FileKind::Lock && to.is_none_or(|to| original.last_modified <= to)
     })
@@ -120,7 +131,7 @@ impl Storage for History {
         let objects = self.bucket.objects(&format!("{repository}/{}", kind.path()), Scope::AllVersions);
         let entries = objects.try_filter_map(move |object| {
             let name = object.file.name;
-            ready(Ok(visible(&object, to).map(|version| FileEntry {
+            ready(Ok(visible_original(&object, to).map(|version| FileEntry {
                 name,
                 size: version.size,
                 stored_at: version.last_modified,
@@ -131,7 +142,7 @@ impl Storage for History {
 
     async fn read(&self, file: RepositoryFile, range: Range<u64>) -> Result<Option<Contents>> {
         let Some(object) = self.bucket.object(file).await? else { return Ok(None) };
-        let Some(version) = visible(&object, self.to) else { return Ok(None) };
+        let Some(version) = visible_original(&object, self.to) else { return Ok(None) };
         let size = version.size;
         let start = range.start;
         let end = range.end.min(version.size);

@@ -70,7 +70,8 @@ impl Session {
         }
 
         blocking(move || {
-            io::Result::Ok(serde_json::from_slice(&crypto::open(&key, &record_name(record.at), &sealed)?)?)
+            let json = crypto::open(&key, &record_name(record.at), &sealed)?;
+            io::Result::Ok(serde_json::from_slice(&json)?)
         })
         .await
     }
@@ -97,9 +98,8 @@ impl Session {
             if offset + length <= cursor {
                 return None;
             }
-            Some(spawn(
-                session.clone().get_chunk(Some(name), length as usize).map_ok(move |chunk| (offset, chunk)),
-            ))
+            let fetch = session.clone().get_chunk(Some(name), length as usize);
+            Some(spawn(fetch.map_ok(move |chunk| (offset, chunk))))
         });
         stream::iter(fetches).buffered(IN_FLIGHT).map_err(failed).and_then(std::future::ready).boxed()
     }
@@ -110,9 +110,8 @@ impl Session {
         let bytes = file.bytes;
         let fetches = file.chunks.into_iter().enumerate().map(move |(number, name)| {
             let left = bytes.saturating_sub(number as u64 * CHUNK_BYTES as u64);
-            spawn(
-                session.clone().get_chunk(name, usize::try_from(left).unwrap_or(usize::MAX).min(CHUNK_BYTES)),
-            )
+            let length = usize::try_from(left).unwrap_or(usize::MAX).min(CHUNK_BYTES);
+            spawn(session.clone().get_chunk(name, length))
         });
         stream::iter(fetches).buffered(IN_FLIGHT).map_err(failed).and_then(std::future::ready)
     }

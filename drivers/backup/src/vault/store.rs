@@ -82,10 +82,10 @@ impl Store {
 
     fn path(&self, city: &Name, Piece { until, object, name }: &Piece) -> io::Result<PathBuf> {
         let is_plain = name.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
-        match is_plain && (1..=NAME_BYTES_MAX).contains(&name.len()) {
-            true => Ok(self.dir(city, *until, *object).join("pieces").join(name)),
-            false => Err(refused("this is no name of a piece")),
+        if !is_plain || !(1..=NAME_BYTES_MAX).contains(&name.len()) {
+            return Err(refused("this is no name of a piece"));
         }
+        Ok(self.dir(city, *until, *object).join("pieces").join(name))
     }
 
     /// Checks the quota, and the free space at `dir`. `used` includes the `added` bytes.
@@ -118,23 +118,23 @@ impl Store {
         city: &Name,
         work: impl FnOnce(&mut u64) -> io::Result<T>,
     ) -> io::Result<T> {
-        let mut all = self.used();
-        let mut used = self.count(&mut all, city)?;
+        let mut sizes = self.used();
+        let mut used = self.count(&mut sizes, city)?;
         let result = work(&mut used);
         match &result {
-            Err(error) if error.raw_os_error().is_some() => all.remove(city),
-            Ok(_) | Err(_) => all.insert(city.clone(), used),
+            Err(error) if error.raw_os_error().is_some() => sizes.remove(city),
+            Ok(_) | Err(_) => sizes.insert(city.clone(), used),
         };
 
         result
     }
 
-    fn count(&self, all: &mut BTreeMap<Name, u64>, city: &Name) -> io::Result<u64> {
-        let used = match all.get(city) {
+    fn count(&self, sizes: &mut BTreeMap<Name, u64>, city: &Name) -> io::Result<u64> {
+        let used = match sizes.get(city) {
             Some(used) => *used,
             None => size_of_tree(&self.root.join(city.as_str()))?,
         };
-        all.insert(city.clone(), used);
+        sizes.insert(city.clone(), used);
         Ok(used)
     }
 
@@ -144,7 +144,7 @@ impl Store {
         for (until, dir) in generations.iter().filter(|(until, _)| *until > limits.now) {
             for object in names(dir)?.iter().filter_map(|name| name.parse::<ResourceId>().ok()) {
                 let backups = names(&self.dir(city, *until, object).join("backups"))?;
-                let backups = backups.iter().filter_map(|name| stored(*until, object, name));
+                let backups = backups.iter().filter_map(|name| parse_backup(*until, object, name));
                 for backup in backups.filter(|backup| to.is_none_or(|to| backup.stored_at <= to)) {
                     let known = newest.entry(object).or_insert(backup);
                     let later = if backup.stored_at > known.stored_at { backup } else { *known };
@@ -166,8 +166,11 @@ impl Store {
     pub fn expired(&self, now: Timestamp) -> io::Result<Vec<PathBuf>> {
         let mut expired = Vec::new();
         for city in names(&self.root)? {
-            let all = generations(&self.root.join(city))?.into_iter();
-            expired.extend(all.filter(|(until, _)| *until <= now).map(|(_, dir)| dir));
+            for (until, dir) in generations(&self.root.join(city))? {
+                if until <= now {
+                    expired.push(dir);
+                }
+            }
         }
         Ok(expired)
     }
@@ -198,7 +201,8 @@ fn read(path: &Path) -> io::Result<Option<Bytes>> {
     Ok(Some(bytes))
 }
 
-fn stored(until: Timestamp, object: ResourceId, name: &str) -> Option<StoredBackup> {
+/// Parses the name `STORED-AT-PIECES` of a complete backup's marker.
+fn parse_backup(until: Timestamp, object: ResourceId, name: &str) -> Option<StoredBackup> {
     let numbers: Vec<u64> = name.split('-').map(str::parse).collect::<Result<_, _>>().ok()?;
     let [stored_at, at, pieces] = numbers[..] else { return None };
     let record = Record { until, object, at: Timestamp(at), pieces: pieces.try_into().ok()? };
@@ -206,8 +210,8 @@ fn stored(until: Timestamp, object: ResourceId, name: &str) -> Option<StoredBack
 }
 
 fn generations(vault: &Path) -> io::Result<Vec<(Timestamp, PathBuf)>> {
-    let all = names(vault)?.into_iter();
-    Ok(all.filter_map(|name| Some((Timestamp(name.parse().ok()?), vault.join(name)))).collect())
+    let entries = names(vault)?.into_iter();
+    Ok(entries.filter_map(|name| Some((Timestamp(name.parse().ok()?), vault.join(name)))).collect())
 }
 
 fn names(dir: &Path) -> io::Result<Vec<String>> {

@@ -71,12 +71,16 @@ impl Budget {
     }
 
     fn try_slot(&self) -> Option<Slot> {
-        (0..SLOTS).find_map(|number| match open(&self.path.with_extension(number.to_string())) {
-            Ok(file) => flock(&file, FlockOperation::NonBlockingLockExclusive)
-                .ok()
-                .map(|()| Slot { _lock: Some(file) }),
-            Err(_) => Some(Slot { _lock: None }),
-        })
+        for number in 0..SLOTS {
+            // If the lock file cannot be opened, the resync proceeds without a limit.
+            let Ok(file) = open(&self.path.with_extension(number.to_string())) else {
+                return Some(Slot { _lock: None });
+            };
+            if flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok() {
+                return Some(Slot { _lock: Some(file) });
+            }
+        }
+        None
     }
 }
 
@@ -86,7 +90,9 @@ fn open(path: &Path) -> io::Result<File> {
 
 /// Makes this process use the budget in the directory `run`. Only the first call has an effect.
 pub fn join(run: &Path) -> io::Result<()> {
-    Budget::open(run).map(|budget| drop(JOINED.set(budget)))
+    let budget = Budget::open(run)?;
+    let _ = JOINED.set(budget);
+    Ok(())
 }
 
 /// Sets the rate for all processes of the server.

@@ -131,7 +131,10 @@ pub fn replace_with(
     };
 
     wait_for_disk(|| replace().inspect_err(|_| drop(fs::remove_file(&temporary))))?;
-    sync_dir(path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+
+    // The parent of a bare file name is the empty path, which cannot be opened.
+    let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    sync_dir(parent.unwrap_or(Path::new(".")))
 }
 
 #[cfg(test)]

@@ -65,8 +65,9 @@ fn load_identity(path: &Path) -> io::Result<Arc<Papers>> {
 
     let directory = (path.to_owned(), path.metadata()?.modified()?);
     let mut loaded = lock(&LOADED);
-    if let Some(known) =
-        loaded.as_ref().filter(|loaded| loaded.directory == directory && loaded.at.elapsed().as_secs() == 0)
+    if let Some(known) = loaded.as_ref()
+        && known.directory == directory
+        && known.at.elapsed() < Duration::from_secs(1)
     {
         return Ok(known.papers.clone());
     }
@@ -78,7 +79,9 @@ fn load_identity(path: &Path) -> io::Result<Arc<Papers>> {
     let (identity, members) = read.map_err(io::Error::other)?;
     let identity = identity.ok_or_else(|| io::Error::other("this server is of no city"))?;
     let papers = Arc::new(Papers { identity, members });
-    Ok(loaded.insert(Loaded { directory, at: Instant::now(), papers }).papers.clone())
+
+    *loaded = Some(Loaded { directory, at: Instant::now(), papers: papers.clone() });
+    Ok(papers)
 }
 
 /// Waits until the connected peer `node` is removed from the city.
@@ -88,9 +91,12 @@ pub async fn excluded(identity: &Path, node: NodeId) {
     let mut before = load_identity(identity).ok();
     loop {
         tokio::time::sleep(MEMBERS_CHECKED_EVERY).await;
-        if std::mem::replace(&mut seen_at, changed_at()) == seen_at {
+        let latest_at = changed_at();
+        if latest_at == seen_at {
             continue;
         }
+        seen_at = latest_at;
+
         let Ok(now) = load_identity(identity) else { continue };
 
         if let Some(members) = &now.members
@@ -109,10 +115,10 @@ pub async fn reach(identity: &Path, node: NodeId, address: SocketAddr) -> io::Re
     let papers = load_identity(identity)?;
     let stream = TcpStream::connect(address).await?;
     let socket = Socket::of(&stream)?;
-    Ok(socket.monitor(
-        scp_mesh::stream::connect_over(&papers.identity, papers.members.as_ref(), node, buffered(stream)?)
-            .await?,
-    ))
+    let stream = buffered(stream)?;
+    let stream =
+        scp_mesh::stream::connect_over(&papers.identity, papers.members.as_ref(), node, stream).await?;
+    Ok(socket.monitor(stream))
 }
 
 fn buffered(stream: TcpStream) -> io::Result<BufReader<TcpStream>> {
@@ -162,6 +168,7 @@ pub async fn reply(stream: &mut (impl AsyncWrite + Unpin), answer: &io::Result<(
 /// Reads the gateway's answer to a request.
 pub async fn answer(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
     let mut line = String::new();
+    // A buffer of one byte reads nothing beyond the line.
     let mut reader = BufReader::with_capacity(1, stream);
     timeout(STEP_TIMEOUT, reader.read_line(&mut line))
         .await

@@ -74,6 +74,11 @@ fn prf(key: &[u8], parts: &[&[u8]]) -> Zeroizing<[u8; 64]> {
     Zeroizing::new(tag.as_ref().try_into().expect("SHA-512 has 64 bytes"))
 }
 
+/// Shortens a derived key to 256 bits.
+fn first_half(key: &[u8; 64]) -> Digest {
+    Digest(*key.first_chunk().expect("SHA-512 has 64 bytes"))
+}
+
 /// A secret that a database needs in addition to its disk key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DatabaseSecret {
@@ -188,29 +193,28 @@ impl Keyring {
             DatabaseSecret::Password => "database password",
             DatabaseSecret::Backups => "database backups",
         };
-        Ok(Digest(*self.derive(name, label, &salt.0)?.first_chunk().expect("SHA-512 has 64 bytes")))
+        let key = self.derive(name, label, &salt.0)?;
+        Ok(first_half(&key))
     }
 
     /// The key of a volume's or a database's backups in a partner city, which release 0.3 made before any rotation.
     pub fn vault_key(&self, name: KeyName) -> Result<Digest, Locked> {
-        Ok(Digest(*self.derive_in(0, name, "vault", &[])?.first_chunk().expect("SHA-512 has 64 bytes")))
+        let key = self.derive_in(0, name, "vault", &[])?;
+        Ok(first_half(&key))
     }
 
     /// The key of an application's queued mail.
     pub fn mail_key(&self, name: KeyName) -> Result<Digest, Locked> {
-        Ok(Digest(*self.derive(name, "mail", &[])?.first_chunk().expect("SHA-512 has 64 bytes")))
+        let key = self.derive(name, "mail", &[])?;
+        Ok(first_half(&key))
     }
 
     /// The password (64 hex digits) of a project's restic repository on the backup targets of a rotation, or of
     /// the city's repository if `project` is `None`.
     pub fn repository_password(&self, project: Option<ProjectId>, rotation: u64) -> Result<String, Locked> {
-        let key = self.derive_in(
-            rotation,
-            scp_model::encryption::secret::key_of(project),
-            "backup repository",
-            &[],
-        )?;
-        Ok(Digest(*key.first_chunk().expect("SHA-512 has 64 bytes")).to_string())
+        let name = scp_model::encryption::secret::key_of(project);
+        let key = self.derive_in(rotation, name, "backup repository", &[])?;
+        Ok(first_half(&key).to_string())
     }
 
     /// The CHAP password of an iSCSI export: 16 characters, the most that Windows takes, with 80 bits. `salt` is the export's
@@ -295,8 +299,10 @@ impl Keyring {
         salt: &[u8],
     ) -> Result<Zeroizing<[u8; 64]>, Locked> {
         let contents = self.contents.borrow();
-        let key = contents.projects.get(&name.project).map(|key| &**key);
-        let mut key = Zeroizing::new(Vec::from(&key.or(self.test_key.as_ref()).ok_or(Locked)?[..]));
+        let project_key = contents.projects.get(&name.project).map(|key| &**key);
+        let project_key = project_key.or(self.test_key.as_ref()).ok_or(Locked)?;
+
+        let mut key = Zeroizing::new(project_key.to_vec());
         if rotation > 0 {
             let secret = contents.secrets.get(&rotation).ok_or(Locked)?;
             key = Zeroizing::new([&key[..], &secret[..]].concat());

@@ -140,6 +140,7 @@ impl ControlGroup {
             .filter(|group| group.root.join("cgroup.procs").exists())
     }
 
+    /// Parses the lines `ID:CONTROLLERS:/NAME` of `/proc/PID/cgroup`. The line of version 2 names no controller.
     fn parse(memberships: &str, controller: &str) -> Option<Self> {
         let in_hierarchy = |wanted: &str| {
             let mut lines = memberships.lines().filter_map(|line| {
@@ -159,7 +160,11 @@ impl ControlGroup {
 
     /// Writes `value` to those of the files that this kernel has. Returns whether any accepted it.
     pub fn set(&self, files: &[&str], value: u64) -> bool {
-        files.iter().filter(|file| fs::write(self.dir().join(file), value.to_string()).is_ok()).count() > 0
+        let mut is_accepted = false;
+        for file in files {
+            is_accepted |= fs::write(self.dir().join(file), value.to_string()).is_ok();
+        }
+        is_accepted
     }
 
     /// Sets the weight for every I/O controller. All of them accept 10 to 1000.

@@ -40,6 +40,7 @@ fn start_time(pid: u32) -> Option<u64> {
     let (_, after_name) = stat.rsplit_once(") ")?;
     let fields: Vec<&str> = after_name.split(' ').collect();
     let state = fields.first()?;
+    // These are `num_threads` and `starttime` in proc(5).
     let threads = fields.get(17)?;
     let started = fields.get(19)?;
     // Check the thread count too, because the main thread can be a zombie while other threads still hold the
@@ -148,32 +149,31 @@ pub fn find(file: &Path) -> Option<Pid> {
     let length = fs::File::open(file).ok()?.read(&mut text).ok()?;
     let (number, since) = str::from_utf8(&text[..length]).ok()?.trim().split_once(' ')?;
     let number: u32 = number.parse().ok()?;
-
     let since: u64 = since.parse().ok()?;
     let pid = Pid::from_raw(i32::try_from(number).ok()?)?;
-    let found = || lock(&FOUND);
-    if found().get(&(number, since)).is_some_and(is_running) {
+
+    if lock(&PIDFDS).get(&(number, since)).is_some_and(is_running) {
         return Some(pid);
     }
 
     // Open the pidfd before checking the start time, so that it cannot belong to a later process with the
     // same pid.
     let handle = pidfd_open(pid, PidfdFlags::empty());
-    let is_found = start_time(number) == Some(since);
-    let mut found = found();
-    found.retain(|_, handle| is_running(handle));
-    if !is_found {
+    let is_alive = start_time(number) == Some(since);
+    let mut pidfds = lock(&PIDFDS);
+    pidfds.retain(|_, handle| is_running(handle));
+    if !is_alive {
         return None;
     }
 
     if let Ok(handle) = handle {
-        found.insert((number, since), handle);
+        pidfds.insert((number, since), handle);
     }
     Some(pid)
 }
 
 /// The pidfd of each process that was found, by number and start time. Polling it is much cheaper than reading `/proc`.
-static FOUND: Mutex<BTreeMap<(u32, u64), OwnedFd>> = Mutex::new(BTreeMap::new());
+static PIDFDS: Mutex<BTreeMap<(u32, u64), OwnedFd>> = Mutex::new(BTreeMap::new());
 
 fn is_running(handle: &OwnedFd) -> bool {
     poll(&mut [PollFd::new(handle, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)

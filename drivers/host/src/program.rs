@@ -90,7 +90,9 @@ pub async fn while_computing<F: Future>(
     let mut before = cpu_time();
     let has_worked = move || {
         let now = cpu_time();
-        now.saturating_sub(std::mem::replace(&mut before, now)) >= stall_max / IDLE_DIVISOR
+        let used = now.saturating_sub(before);
+        before = now;
+        used >= stall_max / IDLE_DIVISOR
     };
     until_stalled(stall_max, stall_max, has_worked, result).await
 }
@@ -207,6 +209,8 @@ struct Process {
 impl Process {
     fn read(pid: u32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        // The line is `PID (NAME) STATE PARENT ...`, and the name may contain parentheses. The four times of
+        // `Work::ticks` begin 11 fields after the state.
         let (_, after_pid) = stat.split_once('(')?;
         let (name, fields) = after_pid.rsplit_once(") ")?;
         Some(Self {
@@ -220,6 +224,7 @@ impl Process {
 
     fn work(&self) -> Work {
         let io = fs::read_to_string(format!("/proc/{}/io", self.pid)).unwrap_or_default();
+        // The first two numbers are `rchar` and `wchar`.
         let bytes = io.split_whitespace().filter_map(|word| word.parse::<u64>().ok()).take(2).sum();
         Work { bytes, ticks: self.ticks }
     }
@@ -233,6 +238,8 @@ impl Process {
         let mut family: Vec<Self> = others
             .extract_if(.., |process| children.contains(process.pid) && process.parent == std::process::id())
             .collect();
+
+        // Search breadth first, with `family` as the queue.
         let mut next = 0;
         while let Some(parent) = family.get(next).map(|process| process.pid) {
             family.extend(others.extract_if(.., |process| process.parent == parent));
@@ -297,8 +304,9 @@ impl Watch {
     }
 
     fn is_working(&mut self, family: &[Process]) -> bool {
-        let before = std::mem::replace(&mut self.before, family.iter().map(Process::work).collect());
-        if before != self.before {
+        let now: Vec<Work> = family.iter().map(Process::work).collect();
+        if now != self.before {
+            self.before = now;
             self.disk_waits = 0;
             return true;
         }

@@ -107,9 +107,11 @@ impl Shredder {
 
     /// Overwrites and removes the unused files. One that fails does not hold up the others.
     pub fn sweep(&self) -> io::Result<()> {
-        let Some(turn) = found(File::open(&self.0))? else { return Ok(()) };
-        flock(&turn, FlockOperation::LockExclusive)?;
-        entries(&self.0)?.iter().for_each(|path| drop(renumber(path)));
+        let Some(dir) = found(File::open(&self.0))? else { return Ok(()) };
+        flock(&dir, FlockOperation::LockExclusive)?;
+        for path in entries(&self.0)? {
+            let _ = renumber(&path);
+        }
 
         let mut unused = entries(&self.0)?;
         unused.retain(|path| !matches!(open_unused(path), Ok(None)));
@@ -121,13 +123,14 @@ impl Shredder {
         std::thread::sleep(SETTLE);
         // Commit the file system's journal, by changing and syncing an inode. Otherwise a power cut could bring a
         // removed name back, with zeros as its content.
-        turn.set_permissions(turn.metadata()?.permissions())?;
-        turn.sync_all()?;
+        dir.set_permissions(dir.metadata()?.permissions())?;
+        dir.sync_all()?;
 
         let mut outcome = Ok(());
         for path in unused {
             let is_dir = path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
-            if let Err(error) = ignore_missing(if is_dir { shred_dir(&path) } else { shred(&path) }) {
+            let shredded = if is_dir { shred_dir(&path) } else { shred(&path) };
+            if let Err(error) = ignore_missing(shredded) {
                 let why = format!("cannot overwrite {}: {error}", path.display());
                 outcome = Err(io::Error::new(error.kind(), why));
             }
@@ -157,17 +160,18 @@ fn renumber(path: &Path) -> io::Result<()> {
 
 /// Opens a file that has no other name and is not open elsewhere, or a directory that is not locked.
 fn open_unused(path: &Path) -> io::Result<Option<File>> {
-    let seen = path.symlink_metadata()?;
-    if !seen.is_dir() && seen.nlink() > 1 {
+    let metadata = path.symlink_metadata()?;
+    if !metadata.is_dir() && metadata.nlink() > 1 {
         return Ok(None);
     }
 
     // Follow no symlink and do not block on a pipe, because a sandbox could have put either in its temporary directory.
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-    let file = File::options().read(true).write(!seen.is_dir()).custom_flags(flags).open(path)?;
-    let exclusive = match seen.is_dir() {
-        true => flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from),
-        false => try_lease(&file),
+    let file = File::options().read(true).write(!metadata.is_dir()).custom_flags(flags).open(path)?;
+    let exclusive = if metadata.is_dir() {
+        flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from)
+    } else {
+        try_lease(&file)
     };
 
     match exclusive {
@@ -175,7 +179,7 @@ fn open_unused(path: &Path) -> io::Result<Option<File>> {
         Err(error) => {
             Err(io::Error::new(io::ErrorKind::Unsupported, format!("it cannot be locked: {error}")))
         }
-        Ok(()) if seen.is_dir() || file.metadata()?.nlink() == 1 => Ok(Some(file)),
+        Ok(()) if metadata.is_dir() || file.metadata()?.nlink() == 1 => Ok(Some(file)),
         Ok(()) => Ok(None),
     }
 }
@@ -202,13 +206,16 @@ fn shred_dir(dir: &Path) -> io::Result<()> {
     let Some(_lock) = open_unused(dir)? else { return Ok(()) };
     let mut outcome = Ok(());
     for path in entries(dir)? {
-        let seen = path.symlink_metadata()?;
+        let metadata = path.symlink_metadata()?;
         // Never overwrite below a subdirectory: the sandbox could replace it with a symlink to live data.
-        outcome = outcome.and(match seen.is_dir() {
-            true => fs::remove_dir_all(path),
-            false if seen.is_file() && seen.nlink() == 1 => shred(&path),
-            false => fs::remove_file(path),
-        });
+        let removed = if metadata.is_dir() {
+            fs::remove_dir_all(path)
+        } else if metadata.is_file() && metadata.nlink() == 1 {
+            shred(&path)
+        } else {
+            fs::remove_file(path)
+        };
+        outcome = outcome.and(removed);
     }
 
     if entries(dir)?.is_empty() { outcome.and(fs::remove_dir(dir)) } else { outcome }

@@ -140,7 +140,12 @@ impl SystemDisk {
     /// The arrival of a file that was charged to a project, or else a new one.
     pub fn arrival(self: &Arc<Self>, image: ImageId) -> Arc<Arrival> {
         let charged = lock(&self.arrivals).get(&image).and_then(Weak::upgrade);
-        charged.unwrap_or_else(|| self.register(image, self.accounts().and_then(|known| known.payer(image))))
+        if let Some(arrival) = charged {
+            return arrival;
+        }
+
+        let payer = self.accounts().and_then(|accounts| accounts.payer(image));
+        self.register(image, payer)
     }
 
     fn register(self: &Arc<Self>, image: ImageId, project: Option<ProjectId>) -> Arc<Arrival> {
@@ -165,9 +170,9 @@ impl SystemDisk {
         let free_bytes = free_bytes(&self.dir)?.saturating_sub(self.arriving_bytes(|_| true));
         let accounts = self.accounts();
         Ok(Space {
-            size_bytes: accounts.as_ref().map_or(0, |known| known.size_bytes()),
+            size_bytes: accounts.as_ref().map_or(0, |accounts| accounts.size_bytes()),
             free_bytes,
-            promised_bytes: accounts.map_or(0, |known| known.promised_bytes()),
+            promised_bytes: accounts.map_or(0, |accounts| accounts.promised_bytes()),
         })
     }
 
@@ -177,7 +182,8 @@ impl SystemDisk {
         let Some(project) = project else { return Ok(space.room_of_platform()) };
 
         // A sparse image takes less than its size, and never more than all that is used.
-        let stored = self.accounts().map_or(0, |known| known.stored_bytes(project)).saturating_mul(COPIES);
+        let stored =
+            self.accounts().map_or(0, |accounts| accounts.stored_bytes(project)).saturating_mul(COPIES);
         let stored = stored.min(space.size_bytes.saturating_sub(space.free_bytes));
         let arriving = self.arriving_bytes(|arrival| arrival.project == Some(project));
         Ok(space.room_bytes(stored + arriving * COPIES))

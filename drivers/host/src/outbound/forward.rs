@@ -57,14 +57,16 @@ async fn exchange(proxy: &OutboundProxy, head: &str) -> io::Result<(TcpStream, u
         stream.write_all(request.as_bytes()).await?;
 
         let head = timeout(HEAD_TIMEOUT, read_head(&mut stream)).await??;
-        let status = String::from_utf8_lossy(&head)
-            .split_whitespace()
-            .nth(1)
-            .and_then(|word| word.parse::<u16>().ok());
-        io::Result::Ok((stream, status.ok_or_else(|| io::Error::other(texts::response_not_http()))?, head))
+        let status = parse_status(&head).ok_or_else(|| io::Error::other(texts::response_not_http()))?;
+        io::Result::Ok((stream, status, head))
     };
 
     exchanged.await.map_err(|error| io::Error::other(texts::cannot_use_proxy(&proxy.url, &error)))
+}
+
+/// Reads the code from a status line such as `HTTP/1.1 200 OK`.
+fn parse_status(head: &[u8]) -> Option<u16> {
+    String::from_utf8_lossy(head).split_whitespace().nth(1)?.parse().ok()
 }
 
 /// Opens a tunnel with `CONNECT`.
@@ -215,6 +217,7 @@ impl Loopback {
                     continue;
                 };
                 connections.spawn(serve(client, proxy.clone(), host.clone(), tunnel_port));
+                // Free the tasks of closed connections.
                 while connections.try_join_next().is_some() {}
             }
         });
@@ -236,10 +239,10 @@ async fn serve(
     }
 
     let request = Request::read(&mut client).await?;
-    match request.host == host || covers(&host, &request.host) {
-        true => request.forward(&mut client, &proxy).await,
-        false => refuse(&mut client, 403, &format!("only {host} is reached through this port")).await,
+    if request.host != host && !covers(&host, &request.host) {
+        return refuse(&mut client, 403, &format!("only {host} is reached through this port")).await;
     }
+    request.forward(&mut client, &proxy).await
 }
 
 #[cfg(test)]

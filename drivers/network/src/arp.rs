@@ -30,6 +30,7 @@ pub(crate) const UNKNOWN: Mac = [0; 6];
 /// The target's MAC in a probe for an address's former holder. Kernels ignore that field, and its ARP filter reads it.
 pub(crate) const PROBE_TARGET: Mac = [0x02, 0x53, 0x43, 0, 0, 2];
 const ETHER_TYPE: [u8; 2] = [8, 6];
+/// The start of every packet: Ethernet, IPv4, and the lengths of their addresses.
 const FIXED: [u8; 6] = [0, 1, 8, 0, 6, 4];
 
 /// Timeout for an ARP reply. Neighbours reply within a fraction of a millisecond, but a busy one gets extra
@@ -63,12 +64,19 @@ pub(crate) struct Speaker {
     pub(crate) address: Ipv4Addr,
 }
 
-fn packet(operation: Operation, mac: Mac, address: Ipv4Addr, of: Mac, asked: Ipv4Addr) -> [u8; BYTES] {
+fn packet(
+    operation: Operation,
+    mac: Mac,
+    address: Ipv4Addr,
+    target_mac: Mac,
+    target_address: Ipv4Addr,
+) -> [u8; BYTES] {
     let operation = match operation {
         Operation::Request => [0, 1],
         Operation::Reply => [0, 2],
     };
-    let parts: [&[u8]; 6] = [&FIXED, &operation, &mac, &address.octets(), &of, &asked.octets()];
+    let parts: [&[u8]; 6] =
+        [&FIXED, &operation, &mac, &address.octets(), &target_mac, &target_address.octets()];
     parts.concat().try_into().expect("the parts have 28 bytes together")
 }
 
@@ -79,7 +87,18 @@ pub(crate) fn parse(packet: &[u8]) -> Option<Said> {
     }
     let address = |at: usize| Ipv4Addr::from([packet[at], packet[at + 1], packet[at + 2], packet[at + 3]]);
     let mac = |at: usize| packet[at..at + 6].try_into().expect("six bytes are a hardware address");
-    Some(Said { mac: mac(8), address: address(14), is_announcement: address(14) == address(24), to: mac(18) })
+
+    // The module's documentation shows the layout.
+    let sender_mac = mac(8);
+    let sender_address = address(14);
+    let target_mac = mac(18);
+    let target_address = address(24);
+    Some(Said {
+        mac: sender_mac,
+        address: sender_address,
+        is_announcement: sender_address == target_address,
+        to: target_mac,
+    })
 }
 
 /// Opens a socket that receives all ARP packets of the calling thread's network namespace.
@@ -139,7 +158,7 @@ pub(crate) fn broadcast(socket: &OwnedFd, index: u32, ether_type: u16, packet: &
 pub(crate) fn announce(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
     let socket = listen()?;
     for address in addresses {
-        send(&socket, speaker.index, &packet(Operation::Request, speaker.mac, *address, [0; 6], *address))?;
+        send(&socket, speaker.index, &packet(Operation::Request, speaker.mac, *address, UNKNOWN, *address))?;
         send(&socket, speaker.index, &packet(Operation::Reply, speaker.mac, *address, BROADCAST, *address))?;
     }
     Ok(())
@@ -148,7 +167,7 @@ pub(crate) fn announce(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::
 /// Announces an address in the name of a host behind an interface: the frame has the host's MAC as its source.
 pub(crate) fn announce_host(index: u32, mac: Mac, address: Ipv4Addr) -> io::Result<()> {
     let socket = socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
-    let request = packet(Operation::Request, mac, address, [0; 6], address);
+    let request = packet(Operation::Request, mac, address, UNKNOWN, address);
     let parts: [&[u8]; 4] = [&BROADCAST, &mac, &ETHER_TYPE, &request];
     send(&socket, index, &parts.concat())
 }
@@ -194,11 +213,8 @@ fn request(
 ) -> io::Result<BTreeMap<Ipv4Addr, Mac>> {
     let socket = listen()?;
     for address in addresses {
-        send(
-            &socket,
-            speaker.index,
-            &packet(Operation::Request, speaker.mac, speaker.address, target, *address),
-        )?;
+        let request = packet(Operation::Request, speaker.mac, speaker.address, target, *address);
+        send(&socket, speaker.index, &request)?;
     }
 
     let mut answered = BTreeMap::new();

@@ -88,20 +88,24 @@ pub(crate) fn of_router(place: &DnsmasqContext<'_>, router: &Router) -> Files {
 fn add_segment(text: &mut String, router: &Router, number: NetNumber, mtu: u32) {
     let bridge = names::bridge(number);
     let segment = &router.segments[&number];
-    let mut of_ipv6 = segment.subnets.iter().filter(|subnet| !subnet.range.is_ipv4()).peekable();
-    let is_no_router = of_ipv6.peek().is_some() && of_ipv6.all(|subnet| subnet.options.has_no_gateway);
+    let ipv6_subnets = || segment.subnets.iter().filter(|subnet| !subnet.range.is_ipv4());
+    let has_ipv6 = ipv6_subnets().next().is_some();
+    let is_no_router = has_ipv6 && ipv6_subnets().all(|subnet| subnet.options.has_no_gateway);
     let announced = if is_no_router { ANNOUNCED_WITHOUT_ROUTE } else { ANNOUNCED };
     writeln!(text, "interface={bridge}\nra-param={bridge},mtu:{mtu},{announced}").expect(WRITES);
 
-    for (place, subnet) in
-        segment.subnets.iter().enumerate().filter(|(_, subnet)| !subnet.options.has_no_dhcp)
-    {
-        let range = subnet.range;
-        let tag = format!("s{}x{place}", number.0);
-        let first = range.first();
-        let range = match range.is_ipv4() {
-            true => format!("{first},static,{},{LEASE}", mask(range.prefix())),
-            false => format!("{first},static,{},{LEASE}", range.prefix()),
+    for (index, subnet) in segment.subnets.iter().enumerate() {
+        if subnet.options.has_no_dhcp {
+            continue;
+        }
+
+        let tag = format!("s{}x{index}", number.0);
+        let first = subnet.range.first();
+        let prefix = subnet.range.prefix();
+        let range = if subnet.range.is_ipv4() {
+            format!("{first},static,{},{LEASE}", mask(prefix))
+        } else {
+            format!("{first},static,{prefix},{LEASE}")
         };
         writeln!(text, "dhcp-range=set:{tag},{range}").expect(WRITES);
 
@@ -163,25 +167,30 @@ fn dhcp_options(subnet: &Subnet, router: &Router) -> Vec<String> {
 }
 
 fn mask(prefix: u8) -> Ipv4Addr {
-    let behind = 32 - u32::from(prefix.min(32));
-    u32::MAX.checked_shl(behind).unwrap_or(0).into()
+    let host_bits = 32 - u32::from(prefix.min(32));
+    u32::MAX.checked_shl(host_bits).unwrap_or(0).into()
 }
 
+/// The lines that assign a port its first IPv4 and its first IPv6 address with DHCP.
 fn lease(segment: &Segment, port: &LocalPort, domain: &str) -> String {
     let mac = names::mac(port.mac);
     // A DNS label has no dots. This only affects the guest's host name, not the name under which it is
     // resolved.
     let name = port.hostname.as_str().replace('.', "-");
-    let address = |address: &IpAddr| match address.is_ipv4() {
-        true => format!("{mac},{address},{name}.{domain}\n"),
-        false => format!("{mac},[{address}],{name}.{domain}\n"),
-    };
 
     let has_dhcp = |at: IpAddr| {
         segment.subnets.iter().any(|subnet| subnet.range.contains(at) && !subnet.options.has_no_dhcp)
     };
-    let first = |is_ipv4| port.addresses.iter().find(|at| at.is_ipv4() == is_ipv4 && has_dhcp(**at));
-    [true, false].into_iter().filter_map(first).map(address).collect()
+    let leased = || port.addresses.iter().filter(|address| has_dhcp(**address));
+
+    let mut lines = String::new();
+    if let Some(address) = leased().find(|address| address.is_ipv4()) {
+        writeln!(lines, "{mac},{address},{name}.{domain}").expect(WRITES);
+    }
+    if let Some(address) = leased().find(|address| address.is_ipv6()) {
+        writeln!(lines, "{mac},[{address}],{name}.{domain}").expect(WRITES);
+    }
+    lines
 }
 
 fn name_table(router: &Router, domain: &str) -> String {

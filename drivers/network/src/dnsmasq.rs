@@ -61,13 +61,13 @@ impl fmt::Display for Failure {
 pub(crate) struct Dnsmasq {
     dir: PathBuf,
     /// The files that dnsmasq was last given; `None` if unknown.
-    told: Option<Files>,
+    applied: Option<Files>,
     watchdog: Watchdog,
 }
 
 impl Dnsmasq {
     pub(crate) fn new(dir: PathBuf) -> Self {
-        Self { dir, told: None, watchdog: Watchdog::default() }
+        Self { dir, applied: None, watchdog: Watchdog::default() }
     }
 
     pub(crate) fn dir(&self) -> &Path {
@@ -76,11 +76,13 @@ impl Dnsmasq {
 
     /// The process, if it lives, and the configuration that it was started with.
     pub(crate) fn process(&self) -> Option<(Pid, PathBuf)> {
-        let pid =
-            fs::read_to_string(self.dir.join("pid")).ok()?.trim().parse().ok().and_then(Pid::from_raw)?;
-        let line = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).ok()?;
-        let word = line.split(|byte| *byte == 0).find_map(|word| word.strip_prefix(b"--conf-file="))?;
-        let path = PathBuf::from(std::str::from_utf8(word).ok()?);
+        let pid_text = fs::read_to_string(self.dir.join("pid")).ok()?;
+        let pid = Pid::from_raw(pid_text.trim().parse().ok()?)?;
+
+        let command_line = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).ok()?;
+        let mut arguments = command_line.split(|byte| *byte == 0);
+        let path = arguments.find_map(|argument| argument.strip_prefix(b"--conf-file="))?;
+        let path = PathBuf::from(std::str::from_utf8(path).ok()?);
         // The PID may have been reused by another program.
         (path.parent() == Some(&self.dir)).then_some((pid, path))
     }
@@ -106,37 +108,38 @@ impl Dnsmasq {
         let daemon = self.supervise()?;
 
         let process = self.process();
-        let is_right = process.as_ref().is_some_and(|(_, path)| *path == configuration);
+        let is_current = process.as_ref().is_some_and(|(_, path)| *path == configuration);
         let failure = match listener {
-            Some(listener) if is_right => self.probe(&daemon, listener)?,
+            Some(listener) if is_current => self.probe(&daemon, listener)?,
             // A process that was never started, or that we stopped, has not failed.
-            _ if process.is_none() && self.told.is_some() => Some(Failure::Ended),
+            _ if process.is_none() && self.applied.is_some() => Some(Failure::Ended),
             _ => None,
         };
 
-        let is_serving = is_right && failure.is_none();
-        if is_serving && self.told.as_ref() == Some(files) {
+        let is_serving = is_current && failure.is_none();
+        if is_serving && self.applied.as_ref() == Some(files) {
             return Ok(None);
         }
 
         let offered = self.offered();
-        let is_kept = is_serving && !has_moved(&offered, &files.leases);
-        self.told = None;
+        let can_reload = is_serving && !has_moved(&offered, &files.leases);
+        self.applied = None;
 
-        if !is_kept {
+        if !can_reload {
             self.stop()?;
         }
 
-        let offered = if is_kept { offered.as_str() } else { "" };
+        let offered = if can_reload { offered.as_str() } else { "" };
         self.write(&configuration, files, offered).map_err(|error| NetworkError::file(&self.dir, &error))?;
 
-        match is_kept {
+        if can_reload {
             // Make dnsmasq reload its files. If it has just exited, the next call starts it.
-            true => daemon.signal(Signal::HUP),
-            false => self.start(&configuration)?,
+            daemon.signal(Signal::HUP);
+        } else {
+            self.start(&configuration)?;
         }
 
-        self.told = Some(files.clone());
+        self.applied = Some(files.clone());
         Ok(failure)
     }
 
@@ -145,11 +148,14 @@ impl Dnsmasq {
     fn probe(&mut self, daemon: &Supervised, listener: SocketAddr) -> Result<Option<Failure>, NetworkError> {
         for _ in 0..=IDLE_PROBES_MAX {
             let has_answered = answers(listener.ip(), listener, ANSWERS_WITHIN)?;
-            match daemon.kill_if_hung(&mut self.watchdog, has_answered) {
-                true => return Ok(Some(Failure::Hung)),
-                false if has_answered => break,
-                false if daemon.pid().is_none() => return Ok(Some(Failure::Ended)),
-                false => {}
+            if daemon.kill_if_hung(&mut self.watchdog, has_answered) {
+                return Ok(Some(Failure::Hung));
+            }
+            if has_answered {
+                break;
+            }
+            if daemon.pid().is_none() {
+                return Ok(Some(Failure::Ended));
             }
         }
         Ok(None)
@@ -165,7 +171,11 @@ impl Dnsmasq {
     }
 
     fn write(&self, configuration: &Path, files: &Files, offered: &str) -> io::Result<()> {
-        self.dir.parent().into_iter().chain([&*self.dir]).try_for_each(make_own_dir)?;
+        if let Some(parent) = self.dir.parent() {
+            make_own_dir(parent)?;
+        }
+        make_own_dir(&self.dir)?;
+
         for entry in fs::read_dir(&self.dir)?.flatten() {
             let is_old = entry.file_name().to_string_lossy().starts_with("conf-");
             if is_old && entry.path() != configuration {
@@ -199,7 +209,7 @@ impl Dnsmasq {
 
     /// Stops dnsmasq and keeps its files.
     pub(crate) fn stop(&mut self) -> Result<(), NetworkError> {
-        self.told = None;
+        self.applied = None;
         let stopped = self.supervise()?.stop_blocking(ENDS_WITHIN);
         stopped.map_err(|error| NetworkError::Tool { program: "dnsmasq".into(), why: error.to_string() })
     }
@@ -235,32 +245,57 @@ pub(crate) fn answers(from: IpAddr, listener: SocketAddr, limit: Duration) -> Re
 /// support, everybody can enter.
 fn make_own_dir(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    let accounts = fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let user =
-        accounts.lines().find_map(|line| line.strip_prefix("dnsmasq:")?.split(':').nth(1)?.parse().ok());
-    let set = |user: u32| {
-        // Linux encodes an ACL as a version, followed by entries of tag, permissions and id. These entries
-        // are for the owner, dnsmasq's user, the group, the mask, and others.
-        let entries: [(u16, u16, u32); 5] =
-            [(1, 7, !0), (2, 5, user), (4, 0, !0), (0x10, 5, !0), (0x20, 0, !0)];
-        let encoded = entries
-            .map(|(tag, mode, id)| [&tag.to_le_bytes()[..], &mode.to_le_bytes(), &id.to_le_bytes()].concat());
-        let acl = [2u32.to_le_bytes().to_vec(), encoded.concat()].concat();
-        rustix::fs::setxattr(dir, "system.posix_acl_access", &acl, rustix::fs::XattrFlags::empty()).is_ok()
-    };
-    if user.is_some_and(set) { Ok(()) } else { fs::set_permissions(dir, Permissions::from_mode(0o755)) }
+    if let Some(user) = dnsmasq_user_id()
+        && set_acl(dir, user).is_ok()
+    {
+        return Ok(());
+    }
+    fs::set_permissions(dir, Permissions::from_mode(0o755))
+}
+
+fn dnsmasq_user_id() -> Option<u32> {
+    let accounts = fs::read_to_string("/etc/passwd").ok()?;
+    // A line starts with `name:password:id:`.
+    accounts.lines().find_map(|line| line.strip_prefix("dnsmasq:")?.split(':').nth(1)?.parse().ok())
+}
+
+/// Gives the owner full access to a directory, and lets only `user` read it too.
+fn set_acl(dir: &Path, user: u32) -> rustix::io::Result<()> {
+    const VERSION: u32 = 2;
+    const NO_ID: u32 = u32::MAX;
+
+    // Linux encodes an ACL as a version, followed by entries of tag, permissions and id.
+    let entries: [(u16, u16, u32); 5] = [
+        (0x01, 0o7, NO_ID), // The owner.
+        (0x02, 0o5, user),  // A named user.
+        (0x04, 0o0, NO_ID), // The group.
+        (0x10, 0o5, NO_ID), // The mask.
+        (0x20, 0o0, NO_ID), // Others.
+    ];
+    let mut acl = VERSION.to_le_bytes().to_vec();
+    for (tag, permissions, id) in entries {
+        acl.extend(tag.to_le_bytes());
+        acl.extend(permissions.to_le_bytes());
+        acl.extend(id.to_le_bytes());
+    }
+
+    rustix::fs::setxattr(dir, "system.posix_acl_access", &acl, rustix::fs::XattrFlags::empty())
 }
 
 /// Whether an address now belongs to a different interface. dnsmasq keeps it leased to the old one for up to
 /// an hour, unless it is restarted.
 fn has_moved(old: &str, new: &str) -> bool {
-    let owner = |line: &str| {
-        let mut words = line.split(',').map(str::to_string);
-        let mac = words.next()?;
-        Some((words.next()?, mac))
-    };
-    let old: BTreeMap<_, _> = old.lines().filter_map(owner).collect();
-    new.lines().filter_map(owner).any(|(address, mac)| old.get(&address).is_some_and(|old| *old != mac))
+    let old_macs: BTreeMap<_, _> = old.lines().filter_map(parse_lease).collect();
+    let mut new_leases = new.lines().filter_map(parse_lease);
+    new_leases.any(|(address, mac)| old_macs.get(address).is_some_and(|old_mac| *old_mac != mac))
+}
+
+/// Returns the address and the MAC of a line `MAC,ADDRESS,NAME`.
+fn parse_lease(line: &str) -> Option<(&str, &str)> {
+    let mut fields = line.split(',');
+    let mac = fields.next()?;
+    let address = fields.next()?;
+    Some((address, mac))
 }
 
 #[cfg(test)]

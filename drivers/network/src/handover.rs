@@ -119,7 +119,8 @@ impl Listener {
 
 impl Former {
     fn has_expired(&self) -> bool {
-        self.since.elapsed() >= if self.is_confirmed { KEEP_TIME } else { SKEW }
+        let limit = if self.is_confirmed { KEEP_TIME } else { SKEW };
+        self.since.elapsed() >= limit
     }
 }
 
@@ -129,7 +130,8 @@ impl Forwarding {
         if self.checked.unwrap_or(self.since).elapsed() < SKEW {
             return true;
         }
-        let is_first_check = self.checked.replace(Instant::now()).is_none();
+        let is_first_check = self.checked.is_none();
+        self.checked = Some(Instant::now());
 
         // The kernel answers a probe without a sender address only for a local route, and not for a proxy entry.
         let prober = match self.listener {
@@ -183,7 +185,8 @@ impl Handover {
     pub(crate) fn give_up(&mut self, movable: &Movable, own: Option<OwnFloating>, place: Place) {
         let Movable { address, listener, .. } = *movable;
         if let Err(error) = load(&listener.table(FORMER_TABLE, address), &former_rules(movable, place)) {
-            return tracing::warn!(%error, %address, "connections to the address end with its move");
+            tracing::warn!(%error, %address, "connections to the address end with its move");
+            return;
         }
 
         let former = Former { listener, own, since: Instant::now(), is_confirmed: place == Place::Moved };
@@ -237,9 +240,12 @@ impl Handover {
             };
 
             let forwarding = Forwarding { listener, speaker, to, since: Instant::now(), checked: None };
-            match clients(movable).and_then(|own| load(&table, &successor_rules(movable, &forwarding, &own)))
-            {
-                Ok(()) => drop(self.forwardings.insert(address, forwarding)),
+            let loaded = clients(movable)
+                .and_then(|clients| load(&table, &successor_rules(movable, &forwarding, &clients)));
+            match loaded {
+                Ok(()) => {
+                    self.forwardings.insert(address, forwarding);
+                }
                 Err(error) => {
                     tracing::warn!(%error, %address, "connections to the address end with its move");
                     remove(&table);
@@ -353,16 +359,18 @@ fn clients(movable: &Movable) -> Result<Vec<(SocketAddr, u16)>, NetworkError> {
         Listener::Server => format!("src {}", movable.address),
         Listener::Service(router, inner) => format!("--net {} src {inner}", names::namespace(router)),
     };
-    let words: Vec<&str> =
-        ["--no-header", "--tcp", "--numeric"].into_iter().chain(sockets.split(' ')).collect();
-    let listing = tools::run("ss", &words, "")?;
+    let mut arguments = vec!["--no-header", "--tcp", "--numeric"];
+    arguments.extend(sockets.split(' '));
+    let listing = tools::run("ss", &arguments, "")?;
 
-    let connection = |line: &str| {
-        let column = |number| line.split_whitespace().nth(number)?.parse::<SocketAddr>().ok();
-        let local = column(3)?;
-        let peer = column(4)?;
-        Some((SocketAddr::new(peer.ip().to_canonical(), peer.port()), local.port()))
-    };
-    let connections = listing.lines().filter_map(connection);
+    let connections = listing.lines().filter_map(parse_connection);
     Ok(connections.filter(|(peer, _)| matches!(peer.ip(), IpAddr::V4(_))).collect())
+}
+
+/// Returns the peer and the local port of a line of `ss`, whose columns are the state, two queues, and both addresses.
+fn parse_connection(line: &str) -> Option<(SocketAddr, u16)> {
+    let mut addresses = line.split_whitespace().skip(3);
+    let local: SocketAddr = addresses.next()?.parse().ok()?;
+    let peer: SocketAddr = addresses.next()?.parse().ok()?;
+    Some((SocketAddr::new(peer.ip().to_canonical(), peer.port()), local.port()))
 }

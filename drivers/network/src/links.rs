@@ -140,25 +140,10 @@ impl Links {
             }
 
             wanted.add_segment(place, *number, segment);
-            if router
-                .shared
-                .iter()
-                .any(|at| segment.subnets.iter().any(|subnet| subnet.range.contains((*at).into())))
-            {
+            if router.shared.iter().any(|address| is_in_segment(segment, (*address).into())) {
                 wanted.flood(*number, router);
             }
-
-            // The kernel refuses an IPv6 next hop that is the router itself.
-            for route in router
-                .routes
-                .iter()
-                .filter(|route| segment.services.iter().all(|own| own.address != route.via))
-            {
-                if segment.subnets.iter().any(|subnet| subnet.range.contains(route.via)) {
-                    let next_hop = format!("via {} dev {}", route.via, names::bridge(*number));
-                    wanted.routes.insert(format!("{} metric {STATIC_METRIC}", route.to), next_hop);
-                }
-            }
+            wanted.add_static_routes(*number, segment, router);
 
             for port in &segment.elsewhere {
                 wanted.add_remote(*number, port);
@@ -187,21 +172,21 @@ impl Links {
         };
 
         let address = names::transit_address(router, end);
-        self.address(IpAddr::V4(address), names::TRANSIT_PREFIX_LENGTH, device);
+        self.add_address(IpAddr::V4(address), names::TRANSIT_PREFIX_LENGTH, device);
 
         let address = names::transit_address(router, other);
         let mac = names::transit_mac(router, other);
-        self.neighbour(IpAddr::V4(address), mac, device);
+        self.add_neighbour(IpAddr::V4(address), mac, device);
     }
 
-    fn address(&mut self, address: IpAddr, prefix: u8, device: &str) {
+    fn add_address(&mut self, address: IpAddr, prefix: u8, device: &str) {
         // Skip duplicate address detection: every node has the same address, and no two of them see each
         // other.
         let detection = if address.is_ipv6() { "nodad" } else { "" };
         self.addresses.insert(format!("{address}/{prefix} dev {device}"), detection.into());
     }
 
-    fn neighbour(&mut self, address: IpAddr, mac: Mac, device: &str) {
+    fn add_neighbour(&mut self, address: IpAddr, mac: Mac, device: &str) {
         let rest = format!("lladdr {} nud permanent", names::mac(mac));
         self.neighbours.insert(format!("{address} dev {device}"), rest);
     }
@@ -211,14 +196,14 @@ impl Links {
         let tunnel = names::tunnel(number);
 
         for subnet in &segment.subnets {
-            self.address(subnet.gateway, subnet.range.prefix(), &bridge);
+            self.add_address(subnet.gateway, subnet.range.prefix(), &bridge);
         }
 
         for service in &segment.services {
-            self.address(service.address, if service.address.is_ipv4() { 32 } else { 128 }, &bridge);
+            self.add_address(service.address, if service.address.is_ipv4() { 32 } else { 128 }, &bridge);
         }
-        self.address(IpAddr::V4(names::METADATA), 32, &bridge);
-        self.address(IpAddr::V6(GATEWAY_LINK_LOCAL), 64, &bridge);
+        self.add_address(IpAddr::V4(names::METADATA), 32, &bridge);
+        self.add_address(IpAddr::V6(GATEWAY_LINK_LOCAL), 64, &bridge);
 
         let kind = Kind::Tunnel(Tunnel { router: place.router, id: number.0, local: place.node });
         let behind = BridgePort { neigh_suppress: true, ..port_of(&bridge) };
@@ -228,11 +213,23 @@ impl Links {
         self.links.insert(bridge, bridge_link);
     }
 
+    /// Adds those of the router's static routes whose next hop is in this segment.
+    fn add_static_routes(&mut self, number: NetNumber, segment: &Segment, router: &Router) {
+        for route in &router.routes {
+            // The kernel refuses an IPv6 next hop that is the router itself.
+            let is_via_router = segment.services.iter().any(|service| service.address == route.via);
+            if !is_via_router && is_in_segment(segment, route.via) {
+                let next_hop = format!("via {} dev {}", route.via, names::bridge(number));
+                self.routes.insert(format!("{} metric {STATIC_METRIC}", route.to), next_hop);
+            }
+        }
+    }
+
     /// Adds a bridged segment. The router takes no address of the LAN, and serves its guests at the address
     /// of the metadata service.
     fn add_bridged(&mut self, router: NetNumber, number: NetNumber, segment: &Segment) {
         let bridge = names::bridge(number);
-        self.address(IpAddr::V4(names::METADATA), 32, &bridge);
+        self.add_address(IpAddr::V4(names::METADATA), 32, &bridge);
 
         for subnet in &segment.subnets {
             self.routes.insert(
@@ -275,7 +272,7 @@ impl Links {
         let bridge = names::bridge(segment);
         let tunnel = names::tunnel(segment);
         for address in &remote.addresses {
-            self.neighbour(*address, remote.mac, &bridge);
+            self.add_neighbour(*address, remote.mac, &bridge);
         }
 
         let mac = names::mac(remote.mac);
@@ -288,7 +285,7 @@ impl Links {
     fn answer_through(&mut self, node: IpAddr, tunnel: &str) {
         let router = names::ENTRANCE;
         let mac = names::GATEWAY_MAC;
-        self.neighbour(IpAddr::V4(router), mac, tunnel);
+        self.add_neighbour(IpAddr::V4(router), mac, tunnel);
         self.destinations.insert((Remote { link: tunnel.into(), mac: names::mac(mac) }, node));
         self.routes
             .insert(format!("default table {ENTRANCE_TABLE}"), format!("via {router} dev {tunnel} onlink"));
@@ -302,38 +299,33 @@ impl Links {
         let mut steps = Steps::default();
         let is_wanted =
             |name: &String, kind: &Kind| self.links.get(name).is_some_and(|wanted| wanted.kind == *kind);
-        let others = seen.links.iter().filter(|(name, link)| !is_wanted(name, &link.kind));
+        let unwanted = seen.links.iter().filter(|(name, link)| !is_wanted(name, &link.kind));
 
         let mut seen = Cow::Borrowed(seen);
-        for (name, link) in others {
-            if link.remove(name, seen.abandoned.contains(name), &mut steps) {
+        for (name, link) in unwanted {
+            let is_removed = link.remove(name, seen.abandoned.contains(name), &mut steps);
+            if is_removed {
                 seen.to_mut().forget(name);
             }
         }
 
         // Create bridges before their ports.
-        let in_order =
-            |has_place: bool| self.links.iter().filter(move |(_, l)| l.place.is_some() == has_place);
-        for (name, link) in in_order(false).chain(in_order(true)) {
+        let standalone = self.links.iter().filter(|(_, link)| link.place.is_none());
+        let bridge_ports = self.links.iter().filter(|(_, link)| link.place.is_some());
+        for (name, link) in standalone.chain(bridge_ports) {
             let existing = seen.links.get(name);
-            if existing.is_none() {
-                link.make(name, &mut steps);
+            if existing == Some(link) {
+                continue;
             }
 
-            if existing != Some(link) {
-                if matches!(link.kind, Kind::Transit { .. }) {
-                    // Disable IPv6 address generation, because only IPv4 goes outside. This needs its own
-                    // command: within one request the kernel applies `up` first, and can generate an address.
-                    steps.ip.push(format!("link set dev {name} addrgenmode none"));
-                }
+            if existing.is_none() {
+                link.create(name, &mut steps);
+            }
+            link.configure(name, &mut steps);
 
-                steps.ip.push(link.setting(name));
-                steps.bridge.extend(link.place.as_ref().map(|place| place.setting(name)));
-
-                if link.address.is_some() {
-                    // Setting a hardware address deletes the link's neighbours, even if it is the same one.
-                    seen.to_mut().neighbours.retain(|key, _| !key.ends_with(&format!(" dev {name}")));
-                }
+            if link.address.is_some() {
+                // Setting a hardware address deletes the link's neighbours, even if it is the same one.
+                seen.to_mut().neighbours.retain(|key, _| !key.ends_with(&format!(" dev {name}")));
             }
         }
 
@@ -341,11 +333,8 @@ impl Links {
         steps.ip.extend(changes(Verbs::NEIGHBOUR, &self.neighbours, &seen.neighbours));
         steps.ip.extend(changes(Verbs::ROUTE, &self.routes, &seen.routes));
         steps.ip.extend(changes(Verbs::RULE, &self.rules, &seen.rules));
-        steps.bridge.extend(changes(
-            Verbs::FORWARDING,
-            &self.forwarding,
-            &seen.forwarding_unless_moved(self),
-        ));
+        let seen_forwarding = seen.forwarding_unless_moved(self);
+        steps.bridge.extend(changes(Verbs::FORWARDING, &self.forwarding, &seen_forwarding));
 
         if self.destinations != seen.destinations {
             steps.destinations = self.destinations.clone();
@@ -417,36 +406,40 @@ impl Links {
             self.forget(tap);
         }
 
-        let mut found = Vec::new();
+        let mut descriptions = Vec::new();
         // Do not compare a tap that is not in the desired state, because only its existence is known.
         let is_ours = |link: &Link| link.kind != Kind::Port || link.place.is_some();
         for (name, link) in self.links.iter().filter(|(_, link)| is_ours(link)) {
             match seen.links.get(name) {
-                None => found.push(format!("link {name} was gone")),
-                Some(there) if there != link => found.push(format!("link {name} was changed")),
+                None => descriptions.push(format!("link {name} was gone")),
+                Some(observed) if observed != link => descriptions.push(format!("link {name} was changed")),
                 Some(_) => {}
             }
         }
 
-        found.extend(differences("address", &self.addresses, &seen.addresses));
-        found.extend(differences("neighbour", &self.neighbours, &seen.neighbours));
-        found.extend(differences("route", &self.routes, &seen.routes));
-        found.extend(differences("rule", &self.rules, &seen.rules));
-        found.extend(differences("forwarding entry", &self.forwarding, &seen.forwarding));
-        found.extend(differences(
+        descriptions.extend(differences("address", &self.addresses, &seen.addresses));
+        descriptions.extend(differences("neighbour", &self.neighbours, &seen.neighbours));
+        descriptions.extend(differences("route", &self.routes, &seen.routes));
+        descriptions.extend(differences("rule", &self.rules, &seen.rules));
+        descriptions.extend(differences("forwarding entry", &self.forwarding, &seen.forwarding));
+        descriptions.extend(differences(
             "forwarding entry",
             &self.destination_entries(),
             &seen.destination_entries(),
         ));
-        found
+        descriptions
     }
 
     fn destination_entries(&self) -> Entries {
-        let entry = |(Remote { link, mac }, node): &(Remote, IpAddr)| match mac == FLOOD {
-            true => (format!("{mac} dev {link} dst {node}"), String::new()),
-            false => (format!("{mac} dev {link}"), node.to_string()),
-        };
-        self.destinations.iter().map(entry).collect()
+        let mut entries = Entries::default();
+        for (Remote { link, mac }, node) in &self.destinations {
+            if mac == FLOOD {
+                entries.insert(format!("{mac} dev {link} dst {node}"), String::new());
+            } else {
+                entries.insert(format!("{mac} dev {link}"), node.to_string());
+            }
+        }
+        entries
     }
 }
 
@@ -454,6 +447,10 @@ impl Links {
 /// an oversized packet then comes from the node, whose address the sender can reach.
 pub(crate) fn transit(router: NetNumber, end: End) -> Link {
     link(Kind::Transit { router, end }, Some(names::transit_mac(router, end)))
+}
+
+fn is_in_segment(segment: &Segment, address: IpAddr) -> bool {
+    segment.subnets.iter().any(|subnet| subnet.range.contains(address))
 }
 
 fn link(kind: Kind, address: Option<Mac>) -> Link {
@@ -484,7 +481,7 @@ impl Link {
         true
     }
 
-    fn make(&self, name: &str, steps: &mut Steps) {
+    fn create(&self, name: &str, steps: &mut Steps) {
         match &self.kind {
             Kind::Bridge => steps.ip.push(format!("link add {name} type bridge mcast_snooping 0")),
             Kind::Tunnel(tunnel) => steps.new_tunnels.extend([(name.to_owned(), *tunnel)]),
@@ -507,25 +504,38 @@ impl Link {
         }
     }
 
+    fn configure(&self, name: &str, steps: &mut Steps) {
+        if matches!(self.kind, Kind::Transit { .. }) {
+            // Disable IPv6 address generation, because only IPv4 goes outside. This needs its own
+            // command: within one request the kernel applies `up` first, and can generate an address.
+            steps.ip.push(format!("link set dev {name} addrgenmode none"));
+        }
+
+        steps.ip.push(self.setting(name));
+        if let Some(place) = &self.place {
+            steps.bridge.push(place.setting(name));
+        }
+    }
+
     fn setting(&self, name: &str) -> String {
-        let mut words = format!("link set dev {name}");
+        let mut command = format!("link set dev {name}");
         if let Some(address) = self.address {
-            words.push_str(&format!(" address {}", names::mac(address)));
+            command.push_str(&format!(" address {}", names::mac(address)));
         }
 
         if let Some(mtu) = self.mtu {
-            words.push_str(&format!(" mtu {mtu}"));
+            command.push_str(&format!(" mtu {mtu}"));
         }
         if let Some(place) = &self.place {
-            words.push_str(&format!(" master {}", place.bridge));
+            command.push_str(&format!(" master {}", place.bridge));
         }
-        words.push_str(if self.is_up { " up" } else { " down" });
+        command.push_str(if self.is_up { " up" } else { " down" });
 
         if self.is_filtered {
-            words.push_str(" type bridge nf_call_iptables 1 nf_call_ip6tables 1");
+            command.push_str(" type bridge nf_call_iptables 1 nf_call_ip6tables 1");
         }
 
-        words
+        command
     }
 }
 

@@ -65,8 +65,8 @@ pub(crate) fn find_again() -> Vec<Missing> {
 
 pub(crate) fn find(config: &Config) -> Vec<Missing> {
     let mut missing = Vec::new();
-    for (name, package, words) in PROGRAMS {
-        if tools::run(name, words, "").is_err() {
+    for (name, package, arguments) in PROGRAMS {
+        if tools::run(name, arguments, "").is_err() {
             missing.push(program(name, package));
         }
     }
@@ -76,8 +76,8 @@ pub(crate) fn find(config: &Config) -> Vec<Missing> {
         return missing;
     }
 
-    for (part, words, input) in PARTS {
-        if tools::run("unshare", &[&["--net"], words].concat(), input).is_err() {
+    for (part, arguments, input) in PARTS {
+        if tools::run("unshare", &[&["--net"], arguments].concat(), input).is_err() {
             missing.push(module(part));
         }
     }
@@ -95,10 +95,14 @@ pub(crate) fn find(config: &Config) -> Vec<Missing> {
         missing.push(Missing { what: format!("user {}", dns::USER), command });
     }
 
-    let is_closed = |dir: &&Path| fs::metadata(dir).is_ok_and(|meta| meta.permissions().mode() & 1 == 0);
-    missing.extend(config.run_dir.ancestors().filter(is_closed).map(|dir| Missing {
-        what: format!("way of dnsmasq's user into {}", dir.display()),
-        command: format!("chmod o+x {}", dir.display()),
-    }));
+    for dir in config.run_dir.ancestors() {
+        let is_closed_to_others = fs::metadata(dir).is_ok_and(|meta| meta.permissions().mode() & 0o001 == 0);
+        if is_closed_to_others {
+            missing.push(Missing {
+                what: format!("way of dnsmasq's user into {}", dir.display()),
+                command: format!("chmod o+x {}", dir.display()),
+            });
+        }
+    }
     missing
 }

@@ -126,6 +126,25 @@ struct RouteRow {
 }
 
 impl RouteRow {
+    fn is_static(&self) -> bool {
+        self.table.is_none() && self.metric == Some(STATIC_METRIC)
+    }
+
+    /// The route's key in a router's [`Links::routes`], or `None` if this driver does not manage the route.
+    fn key_in_router(&self) -> Option<String> {
+        if let Some(table) = &self.table {
+            let is_entrance = *table == ENTRANCE_TABLE.to_string();
+            return is_entrance.then(|| format!("{} table {table}", self.dst));
+        }
+
+        if self.is_static() {
+            // `ip` prints a single address without its prefix length.
+            let range: IpRange = self.dst.parse().ok()?;
+            return Some(format!("{range} metric {STATIC_METRIC}"));
+        }
+        (self.dst == "default").then(|| self.dst.clone())
+    }
+
     /// Formats the route without its destination.
     fn way(&self) -> String {
         let gateway = self.gateway.as_ref().map(|gateway| format!("via {gateway} ")).unwrap_or_default();
@@ -201,13 +220,17 @@ fn only_address_in(rows: &[LinkRow]) -> Option<IpAddr> {
 pub(crate) fn devices() -> Result<BTreeMap<String, (u64, u64)>, NetworkError> {
     let path = Path::new("/proc/thread-self/net/dev");
     let text = std::fs::read_to_string(path).map_err(|error| NetworkError::file(path, &error))?;
+    Ok(text.lines().filter_map(parse_device).collect())
+}
 
-    let device = |line: &str| {
-        let (name, counters) = line.split_once(':')?;
-        let mut counters = counters.split_whitespace().map(|counter| counter.parse().ok());
-        Some((name.trim().to_string(), (counters.next()??, counters.nth(7)??)))
-    };
-    Ok(text.lines().filter_map(device).collect())
+/// Parses a line of `net/dev`: the name, eight counters of received traffic, and eight of sent traffic. Each
+/// group starts with its bytes.
+fn parse_device(line: &str) -> Option<(String, (u64, u64))> {
+    let (name, counters) = line.split_once(':')?;
+    let mut counters = counters.split_whitespace();
+    let received_bytes = counters.next()?.parse().ok()?;
+    let sent_bytes = counters.nth(7)?.parse().ok()?;
+    Some((name.trim().to_string(), (received_bytes, sent_bytes)))
 }
 
 /// The given links that no longer exist.
@@ -220,22 +243,14 @@ pub(crate) fn vanished(links: &BTreeSet<String>) -> Result<BTreeSet<String>, Net
 pub(crate) fn router_links(number: NetNumber, layer: &dyn TunnelLayer) -> Result<Links, NetworkError> {
     let (tunnels, destinations) = layer.observe(number)?;
     let mut seen = Links { destinations, ..ours(&links()?, Some(number), &tunnels)? };
-    let of_ipv4 = read::<RouteRow>("ip", &["-4", "route", "show", "table", "all"])?;
-    let of_ipv6 = read::<RouteRow>("ip", &["-6", "route", "show", "table", "all"])?;
-    let is_static = |row: &RouteRow| row.table.is_none() && row.metric == Some(STATIC_METRIC);
-    for row in of_ipv4.into_iter().chain(of_ipv6.into_iter().filter(is_static)) {
-        let of_entrance = ENTRANCE_TABLE.to_string();
-        let key = match &row.table {
-            // `ip` prints a single address without its prefix length.
-            None if is_static(&row) => match row.dst.parse::<IpRange>() {
-                Ok(range) => format!("{range} metric {STATIC_METRIC}"),
-                Err(_) => continue,
-            },
-            None if row.dst == "default" => row.dst.clone(),
-            Some(table) if *table == of_entrance => format!("{} table {table}", row.dst),
-            None | Some(_) => continue,
-        };
-        seen.routes.insert(key, row.way());
+
+    let ipv4_routes = read::<RouteRow>("ip", &["-4", "route", "show", "table", "all"])?;
+    let ipv6_routes = read::<RouteRow>("ip", &["-6", "route", "show", "table", "all"])?;
+    let static_ipv6_routes = ipv6_routes.into_iter().filter(RouteRow::is_static);
+    for row in ipv4_routes.into_iter().chain(static_ipv6_routes) {
+        if let Some(key) = row.key_in_router() {
+            seen.routes.insert(key, row.way());
+        }
     }
 
     for row in read::<RuleRow>("ip", &["-4", "rule", "show"])? {
@@ -324,12 +339,12 @@ impl LinkRow {
     fn as_link(&self, kind: Kind) -> Link {
         let data = &self.linkinfo.info_data;
         let has_fixed_address = matches!(kind, Kind::Bridge | Kind::Transit { .. });
-        let behind = &self.linkinfo.info_slave_data;
+        let port = &self.linkinfo.info_slave_data;
         let place = self.master.as_ref().map(|bridge| BridgePort {
             bridge: bridge.clone(),
-            learning: behind.learning,
-            flood: behind.flood,
-            neigh_suppress: behind.neigh_suppress,
+            learning: port.learning,
+            flood: port.flood,
+            neigh_suppress: port.neigh_suppress,
         });
 
         Link {
@@ -408,11 +423,11 @@ pub(crate) fn ways(ours: &BTreeSet<Ipv4Addr>) -> Result<Ways, NetworkError> {
     }
 
     for row in read::<RouteRow>("ip", &["-4", "route", "show", "table", "all"])? {
-        let Some(table) = row.table.as_ref().filter(|table| table.parse().is_ok_and(floating::is_ours))
-        else {
-            continue;
-        };
-        ways.routes.insert(format!("{} table {table}", row.dst), row.way());
+        if let Some(table) = &row.table
+            && table.parse().is_ok_and(floating::is_ours)
+        {
+            ways.routes.insert(format!("{} table {table}", row.dst), row.way());
+        }
     }
     Ok(ways)
 }

@@ -94,25 +94,33 @@ impl Transport {
 
     /// Sets up what the back end needs for any tunnel. Runs before the routers.
     pub(crate) fn prepare(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
-        let marker = &self.ovs_marker;
-        match (&self.ovs, marker.exists()) {
-            (Some(_), false) => scp_host::file::write_private(marker, "")
-                .map_err(|error| NetworkError::file(marker, &error))?,
-            // Ignore a failure to remove the bridge. An Open vSwitch that is not running does not occupy
-            // VXLAN's UDP port, and the bridge is removed when it runs again.
-            (None, true) if ovs::remove_bridge().is_ok() => {
-                fs::remove_file(marker).map_err(|error| NetworkError::file(marker, &error))?;
-            }
-            (Some(_), true) | (None, _) => {}
-        }
+        self.update_ovs_marker()?;
 
-        let done =
-            self.layer.prepare(&Underlay { members: order.members.clone(), encryption: order.encryption });
-        if done.is_err() && self.is_userspace() {
+        let underlay = Underlay { members: order.members.clone(), encryption: order.encryption };
+        let prepared = self.layer.prepare(&underlay);
+        if prepared.is_err() && self.is_userspace() {
             // With Open vSwitch's userspace datapath, only its flows block unencrypted traffic, and setting them up has failed.
             self.blocks_clear_text = Some(false);
         }
-        done
+        prepared
+    }
+
+    /// Records that Open vSwitch is in use, or removes its bridge after a switch to the kernel's back end.
+    fn update_ovs_marker(&self) -> Result<(), NetworkError> {
+        let marker = &self.ovs_marker;
+        let uses_ovs = self.ovs.is_some();
+        let has_marker = marker.exists();
+
+        if uses_ovs && !has_marker {
+            scp_host::file::write_private(marker, "").map_err(|error| NetworkError::file(marker, &error))?;
+        }
+
+        // Ignore a failure to remove the bridge. An Open vSwitch that is not running does not occupy
+        // VXLAN's UDP port, and the bridge is removed when it runs again.
+        if !uses_ovs && has_marker && ovs::remove_bridge().is_ok() {
+            fs::remove_file(marker).map_err(|error| NetworkError::file(marker, &error))?;
+        }
+        Ok(())
     }
 
     /// Releases the back end after the last router has gone.

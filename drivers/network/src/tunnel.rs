@@ -109,6 +109,7 @@ impl TunnelLayer for Vxlan {
     }
 
     fn forward(&self, wanted: &Destinations, seen: &Destinations) -> Result<(), NetworkError> {
+        // A unicast address has one destination, which `fdb replace` overwrites. It needs no `fdb del`.
         let replaced: BTreeSet<_> =
             wanted.iter().map(|(remote, _)| remote).filter(|remote| remote.mac != FLOOD).collect();
         let old = seen.difference(wanted).filter(|(remote, _)| !replaced.contains(remote));

@@ -42,12 +42,11 @@ impl Kept {
 
     /// Ensures that these rules are loaded, and returns whether another program had changed them.
     pub(crate) fn ensure(&mut self, wanted: &Ruleset, since: Since) -> Result<bool, NetworkError> {
-        let is_touched = self.loaded.is_some()
-            && match since {
-                Since::Untouched => false,
-                Since::Touched => true,
-                Since::Unknown => self.has_changed()?,
-            };
+        let is_touched = match since {
+            Since::Untouched => false,
+            Since::Touched => self.loaded.is_some(),
+            Since::Unknown => self.loaded.is_some() && self.has_changed()?,
+        };
 
         let changes = match self.loaded.take() {
             Some(loaded) if !is_touched => Some(wanted.changes(&loaded)),
@@ -59,7 +58,7 @@ impl Kept {
             if since == Since::Unknown {
                 // Save a listing to compare with later, because no notifications will report changes to these
                 // rules.
-                self.listing = Some(self.listed()?);
+                self.listing = Some(self.list()?);
             }
         }
 
@@ -68,7 +67,7 @@ impl Kept {
     }
 
     fn has_changed(&mut self) -> Result<bool, NetworkError> {
-        let current = self.listed()?;
+        let current = self.list()?;
         let has_changed = self.listing.as_ref().is_some_and(|listing| *listing != current);
         self.listing = Some(current);
         Ok(has_changed)
@@ -77,19 +76,16 @@ impl Kept {
     /// Loads the wanted rules. `changes` turns the current rules into them, and is `None` if the current ones
     /// are unknown.
     fn load(&self, wanted: &Ruleset, changes: Option<&str>) -> Result<(), NetworkError> {
-        match changes.map(|changes| tools::run("nft", &["-f", "-"], changes)) {
-            Some(Ok(_)) => return Ok(()),
-            Some(Err(error)) => {
-                tracing::warn!(%error, "a small change of the rules was refused; they are loaded whole");
-            }
-            None => {}
+        if let Some(changes) = changes {
+            let Err(error) = tools::run("nft", &["-f", "-"], changes) else { return Ok(()) };
+            tracing::warn!(%error, "a small change of the rules was refused; they are loaded whole");
         }
 
-        let others = match self.scope {
+        let flush = match self.scope {
             Scope::All => "flush ruleset\n",
             Scope::Table => "",
         };
-        tools::run("nft", &["-f", "-"], &format!("{others}{}", wanted.whole())).map(drop)
+        tools::run("nft", &["-f", "-"], &format!("{flush}{}", wanted.whole())).map(drop)
     }
 
     /// Removes our table `inet scp`, and leaves other programs' tables alone.
@@ -100,13 +96,13 @@ impl Kept {
     }
 
     /// Lists the rules without counters and expiry times, which change by themselves.
-    fn listed(&self) -> Result<String, NetworkError> {
-        let words: &[&str] = match self.scope {
+    fn list(&self) -> Result<String, NetworkError> {
+        let arguments: &[&str] = match self.scope {
             Scope::All => &["-s", "list", "ruleset"],
             Scope::Table => &["-s", "list", "table", "inet", "scp"],
         };
 
-        match tools::run("nft", words, "") {
+        match tools::run("nft", arguments, "") {
             Err(NetworkError::Tool { why, .. }) if why.contains("No such file or directory") => {
                 Ok(String::new())
             }

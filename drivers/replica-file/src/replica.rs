@@ -30,7 +30,7 @@ use crate::{
 /// The unit in which old data is saved, and changes are tracked.
 pub const CHUNK_BYTES: u64 = 64 << 10;
 
-/// A sparse set of chunks.
+/// A sparse set of chunks: a bitmap of 64-bit words, by their index.
 #[derive(Default)]
 struct Chunks(BTreeMap<u64, u64>);
 
@@ -170,8 +170,14 @@ impl Replica {
     }
 
     pub(crate) fn with(store: Store, durable: Snapshots) -> Self {
-        let (snapshot, changing, changed) = Default::default();
-        Self { store, writes: RwLock::new(()), durable, snapshot, changing, changed }
+        Self {
+            store,
+            writes: RwLock::new(()),
+            durable,
+            snapshot: RefCell::default(),
+            changing: RefCell::default(),
+            changed: RefCell::default(),
+        }
     }
 
     /// The underlying store, for everything except writes and trims.
@@ -182,9 +188,8 @@ impl Replica {
     pub async fn write(&self, offset: u64, data: Buffer) -> io::Result<()> {
         // A write that repairs a damaged block skips the snapshots' copy-on-write. The damaged block could
         // not be saved, and the snapshots need the repaired data too.
-        if (self.snapshot().is_some() || self.has_snapshot_file())
-            && self.store.is_repair(offset, &data).await
-        {
+        let has_snapshots = self.snapshot().is_some() || self.has_snapshot_file();
+        if has_snapshots && self.store.is_repair(offset, &data).await {
             return self.store.write(offset, data).await;
         }
 
@@ -264,14 +269,14 @@ impl Replica {
         let _no_writes = self.writes.write().await;
         self.thaw();
 
-        let (chunks, digests, locks) = Default::default();
-        self.snapshot.replace(Some(Rc::new(Snapshot {
+        let snapshot = Snapshot {
             saved,
-            chunks,
-            digests,
-            locks,
+            chunks: RefCell::default(),
+            digests: RefCell::default(),
+            locks: Locks::default(),
             is_valid: Cell::new(true),
-        })));
+        };
+        self.snapshot.replace(Some(Rc::new(snapshot)));
         Ok(())
     }
 
@@ -283,7 +288,8 @@ impl Replica {
 
     /// Starts a new round of change tracking. [`Self::has_changed`] then describes the round that has ended.
     pub fn next_round(&self) {
-        self.changed.replace(self.changing.replace(Some(Chunks::default())).unwrap_or_default());
+        let ended_round = self.changing.replace(Some(Chunks::default()));
+        self.changed.replace(ended_round.unwrap_or_default());
     }
 
     pub fn is_tracking(&self) -> bool {

@@ -101,11 +101,11 @@ impl FileDisk {
             }
         }
 
-        let grown = if let Operation::Grow { length } = operation { length } else { 0 };
+        let grown_length = if let Operation::Grow { length } = operation { length } else { 0 };
         let file = self.file.clone();
-        let done = tokio::task::spawn_blocking(move || execute_blocking(&file, operation, length));
-        let buffer = done.await.map_err(io::Error::other)??;
-        self.length.set(self.length.get().max(grown));
+        let task = tokio::task::spawn_blocking(move || execute_blocking(&file, operation, length));
+        let buffer = task.await.map_err(io::Error::other)??;
+        self.length.set(self.length.get().max(grown_length));
         Ok(buffer)
     }
 }

@@ -46,7 +46,8 @@ struct Driver {
     /// The ring. It is `None` only during `drop`.
     uring: Option<IoUring>,
     in_flight: BTreeMap<u64, Job>,
-    last: u64,
+    /// The key of the newest job in `in_flight`. The kernel returns it with the completion.
+    last_id: u64,
 }
 
 impl Ring {
@@ -63,10 +64,10 @@ impl Ring {
         // SAFETY: `readiness` owns the descriptor, so it stays open and the same.
         #[allow(unsafe_code, reason = "Tokio cannot know how long a descriptor stays open")]
         let readiness = unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) }?;
+
         let ring = Rc::new(Self::default());
-        tokio::task::spawn_local(
-            Driver { readiness, uring: Some(uring), in_flight: BTreeMap::new(), last: 0 }.run(ring.clone()),
-        );
+        let driver = Driver { readiness, uring: Some(uring), in_flight: BTreeMap::new(), last_id: 0 };
+        tokio::task::spawn_local(driver.run(ring.clone()));
         Ok(ring)
     }
 
@@ -92,7 +93,8 @@ impl Driver {
                 let _ = self.uring().submit();
             }
 
-            if self.complete() > 0 {
+            let completed = self.complete();
+            if completed > 0 {
                 continue;
             }
 
@@ -108,8 +110,10 @@ impl Driver {
     fn push(&mut self, ring: &Ring) {
         while self.in_flight.len() < IN_FLIGHT_MAX as usize {
             let Some(job) = ring.queue.borrow_mut().pop_front() else { return };
-            self.last += 1;
-            let entry = entry(self.in_flight.entry(self.last).or_insert(job)).user_data(self.last);
+            self.last_id += 1;
+            let job = self.in_flight.entry(self.last_id).or_insert(job);
+            let entry = submission_entry(job).user_data(self.last_id);
+
             // SAFETY: the entry points to the job's buffer, which is on the heap, and to its file. The job stays in `in_flight`,
             // unused, until its completion has arrived, also after `drop`.
             #[allow(unsafe_code, reason = "the kernel uses the buffer after the call has returned")]
@@ -118,6 +122,7 @@ impl Driver {
         }
     }
 
+    /// Returns the results of finished jobs to their callers, and counts them.
     fn complete(&mut self) -> usize {
         let mut count = 0;
         for completion in self.uring.iter_mut().flat_map(IoUring::completion) {
@@ -146,13 +151,15 @@ impl Drop for Driver {
             while !in_flight.is_empty() {
                 // The loop retries after a signal, and while the kernel lacks memory.
                 let _ = uring.submit_and_wait(1);
-                uring.completion().for_each(|completion| drop(in_flight.remove(&completion.user_data())));
+                for completion in uring.completion() {
+                    in_flight.remove(&completion.user_data());
+                }
             }
         });
     }
 }
 
-fn entry(job: &mut Job) -> squeue::Entry {
+fn submission_entry(job: &mut Job) -> squeue::Entry {
     let file = types::Fd(job.file.as_raw_fd());
     let length = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
     match &mut job.operation {

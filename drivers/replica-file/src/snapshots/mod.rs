@@ -157,13 +157,8 @@ impl Replica {
     /// Looks up a complete snapshot.
     pub fn find_snapshot(&self, id: u128) -> Option<DurableSnapshot> {
         let file = self.snapshot_file().filter(|file| !file.has_ended.get())?;
-        let point = file
-            .table
-            .borrow()
-            .points
-            .values()
-            .map(|(_, point)| *point)
-            .find(|snapshot| snapshot.spec.id == id && snapshot.is_complete)?;
+        let is_match = |point: &Point| point.spec.id == id && point.is_complete;
+        let point = file.table.borrow().points.values().map(|(_, point)| *point).find(is_match)?;
         Some(DurableSnapshot { spec: point.spec, file, serial: point.serial })
     }
 
@@ -174,7 +169,8 @@ impl Replica {
             return Ok(());
         }
         let spec = SnapshotSpec { id, index, size_bytes: self.store().header().size_bytes };
-        self.complete(&self.begin(spec, Origin::Taken).await?).await
+        let snapshot = self.begin(spec, Origin::Taken).await?;
+        self.complete(&snapshot).await
     }
 
     /// Starts receiving a snapshot. Its initial contents are arbitrary, and only [`DurableSnapshot::put`]
@@ -208,20 +204,22 @@ impl Replica {
     async fn retain_locked(&self, is_wanted: &dyn Fn(SnapshotSpec) -> bool) -> io::Result<()> {
         let listing = self.durable.listing.lock().await;
         let Some(file) = self.usable_file().await? else { return Ok(()) };
+        // A snapshot that is incomplete or replaced is not the one that its id finds.
+        let is_current = |point: &Point| {
+            self.find_snapshot(point.spec.id).is_some_and(|snapshot| snapshot.serial == point.serial)
+        };
+        let is_kept = |point: &Point| is_wanted(point.spec) && is_current(point);
         let (kept, removed): (Vec<_>, Vec<_>) =
-            file.table.borrow().points.values().copied().partition(|(_, point)| {
-                is_wanted(point.spec)
-                    && self
-                        .find_snapshot(point.spec.id)
-                        .is_some_and(|snapshot| snapshot.serial == point.serial)
-            });
+            file.table.borrow().points.values().copied().partition(|(_, point)| is_kept(point));
 
         if kept.is_empty() {
             return self.discard(&file, None).await;
         }
 
         if !removed.is_empty() {
-            removed.iter().for_each(|(slot, _)| file.table.borrow_mut().stage(*slot, Record::Free));
+            for (slot, _) in &removed {
+                file.table.borrow_mut().stage(*slot, Record::Free);
+            }
             // Until the commit, writes still save chunks for the dropped snapshots.
             file.commit(self.store()).await?;
             let _no_writes = self.writes.write().await;
@@ -277,17 +275,20 @@ impl Replica {
         store.checkpoint().await?;
 
         let serials = file.table.borrow().serials.clone();
-        let serial = if origin == Origin::Taken { serials.end } else { serials.start - 2 };
-        file.table
-            .borrow_mut()
-            .activate(slot, Record::Point(Point { spec, serial, is_complete: false, is_verified }));
+        // The serials of snapshots are even, so the next lower one is two away.
+        let serial = match origin {
+            Origin::Taken => serials.end,
+            Origin::Received => serials.start - 2,
+        };
+        let point = Point { spec, serial, is_complete: false, is_verified };
+        file.table.borrow_mut().activate(slot, Record::Point(point));
         Ok(DurableSnapshot { spec, file, serial })
     }
 
     async fn complete(&self, snapshot: &DurableSnapshot) -> io::Result<()> {
         let file = &snapshot.file;
-        let found = file.table.borrow().points.get(&snapshot.serial).copied();
-        let (slot, point) = found.ok_or_else(|| io::Error::other("the snapshot has been removed"))?;
+        let listed = file.table.borrow().points.get(&snapshot.serial).copied();
+        let (slot, point) = listed.ok_or_else(|| io::Error::other("the snapshot has been removed"))?;
         let record = Record::Point(Point { is_complete: true, ..point });
         file.table.borrow_mut().stage(slot, record);
         file.commit(self.store()).await?;

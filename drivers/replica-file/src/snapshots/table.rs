@@ -15,6 +15,15 @@ pub(super) const PAGE_RECORDS: usize = 8 * SECTOR_RECORDS;
 /// serials, and received ones get lower serials.
 const FIRST_SERIAL: u64 = 1 << 48;
 
+// The first number of a record has its kind and flags in the lowest byte, and its serial above that.
+const SERIAL_SHIFT: u32 = 8;
+const KIND_MASK: u64 = 0b11;
+const KIND_FREE: u64 = 0;
+const KIND_VERSION: u64 = 1;
+const KIND_POINT: u64 = 2;
+const FLAG_COMPLETE: u64 = 1 << 2;
+const FLAG_VERIFIED: u64 = 1 << 3;
+
 /// The earlier contents of one chunk.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Version {
@@ -51,10 +60,13 @@ impl Record {
         match self {
             Self::Free => [0; RECORD_NUMBERS],
             Self::Version(version) => {
-                [(version.serial << 8) | 1, version.chunk, version.checksum, version.digest, 0]
+                let first = (version.serial << SERIAL_SHIFT) | KIND_VERSION;
+                [first, version.chunk, version.checksum, version.digest, 0]
             }
             Self::Point(Point { spec, serial, is_complete, is_verified }) => {
-                let first = (serial << 8) | (u64::from(is_verified) << 3) | (u64::from(is_complete) << 2) | 2;
+                let complete = if is_complete { FLAG_COMPLETE } else { 0 };
+                let verified = if is_verified { FLAG_VERIFIED } else { 0 };
+                let first = (serial << SERIAL_SHIFT) | verified | complete | KIND_POINT;
                 [first, (spec.id >> 64) as u64, spec.id as u64, spec.index, spec.size_bytes]
             }
         }
@@ -62,16 +74,18 @@ impl Record {
 
     pub(super) fn decode(numbers: &[u64]) -> Self {
         let flags = numbers[0];
-        let serial = numbers[0] >> 8;
-        match flags & 3 {
-            0 => Self::Free,
-            1 => {
+        let serial = numbers[0] >> SERIAL_SHIFT;
+        match flags & KIND_MASK {
+            KIND_FREE => Self::Free,
+            KIND_VERSION => {
                 Self::Version(Version { chunk: numbers[1], serial, checksum: numbers[2], digest: numbers[3] })
             }
             _ => {
                 let id = (u128::from(numbers[1]) << 64) | u128::from(numbers[2]);
                 let spec = SnapshotSpec { id, index: numbers[3], size_bytes: numbers[4] };
-                Self::Point(Point { spec, serial, is_complete: flags & 4 != 0, is_verified: flags & 8 != 0 })
+                let is_complete = flags & FLAG_COMPLETE != 0;
+                let is_verified = flags & FLAG_VERIFIED != 0;
+                Self::Point(Point { spec, serial, is_complete, is_verified })
             }
         }
     }
@@ -97,16 +111,15 @@ pub(super) struct Table {
 
 impl Table {
     pub(super) fn new() -> Self {
-        let (records, changed_pages, free, points, versions, counts, lost) = Default::default();
         Self {
-            records,
-            changed_pages,
-            free,
-            points,
+            records: Vec::new(),
+            changed_pages: BTreeSet::new(),
+            free: BTreeSet::new(),
+            points: BTreeMap::new(),
             serials: FIRST_SERIAL..FIRST_SERIAL,
-            versions,
-            counts,
-            lost,
+            versions: BTreeMap::new(),
+            counts: BTreeMap::new(),
+            lost: BTreeSet::new(),
         }
     }
 
@@ -134,12 +147,14 @@ impl Table {
                 point.serial
             }
             Record::Version(version) => {
-                if self.versions.insert((version.chunk, version.serial), slot).is_none() {
+                let previous_slot = self.versions.insert((version.chunk, version.serial), slot);
+                if previous_slot.is_none() {
                     *self.counts.entry(version.serial).or_default() += u64::from(version.checksum != 0);
                 }
                 if version.digest == UNKNOWN_DIGEST {
                     self.lost.insert(version.chunk);
                 }
+                // Round down to the serial of the version's snapshot.
                 version.serial & !1
             }
         };
@@ -177,6 +192,7 @@ impl Table {
         let mut previous_serial = 0_u64;
         let points = &self.points;
         self.versions.retain(|&(chunk, serial), slot| {
+            // A version is read by the snapshots above the chunk's previous version, up to its own serial.
             let first = if previous_chunk == chunk { previous_serial + 1 } else { 0 };
             previous_chunk = chunk;
             previous_serial = serial;

@@ -57,7 +57,9 @@ impl DurableSnapshot {
             return self.file.read_unchanged(store, part).await;
         };
         let chunk = self.file.load(store, slot, version).await?;
-        Ok(Buffer::from(&chunk[(part.start % CHUNK_BYTES) as usize..][..(part.end - part.start) as usize]))
+        let start = (part.start % CHUNK_BYTES) as usize;
+        let length = (part.end - part.start) as usize;
+        Ok(Buffer::from(&chunk[start..][..length]))
     }
 
     /// Returns the chunks' digests as of the time of the snapshot. See [`Store::chunk_digests`].
@@ -102,15 +104,15 @@ impl DurableSnapshot {
         let _lock = self.file.locks.lock(chunk..chunk + 1, Mode::Exclusive).await;
 
         let first = self.file.table.borrow().points.values().next().map(|(_, point)| *point);
-        let is_allowed = first.is_some_and(|first| first.serial == self.serial && !first.is_complete)
-            && range.end == (range.start + CHUNK_BYTES).min(self.spec.size_bytes)
-            && self.file.find(chunk, self.serial).is_none_or(|(_, version)| version.serial != self.serial);
-        if !is_allowed {
+        let is_receiving = first.is_some_and(|first| first.serial == self.serial && !first.is_complete);
+        let is_whole_chunk = range.end == (range.start + CHUNK_BYTES).min(self.spec.size_bytes);
+        let current = self.file.find(chunk, self.serial).map(|(_, version)| version);
+        let is_already_set = current.is_some_and(|version| version.serial == self.serial);
+        if !is_receiving || !is_whole_chunk || is_already_set {
             return Err(io::Error::other("the snapshot is not receiving this chunk"));
         }
 
-        let is_lost =
-            self.file.find(chunk, self.serial).is_some_and(|(_, version)| version.digest == UNKNOWN_DIGEST);
+        let is_lost = current.is_some_and(|version| version.digest == UNKNOWN_DIGEST);
         if !is_lost && self.read_part(store, range).await.is_ok_and(|present| present[..] == *data) {
             return self.ensure_exists();
         }
@@ -119,9 +121,11 @@ impl DurableSnapshot {
     }
 }
 
+/// Hashes digests into one, which is 0 only if all of them are.
 fn combine(digests: &[u64]) -> u64 {
     if digests.iter().all(|digest| *digest == 0) {
         return 0;
     }
-    XxHash3_64::oneshot(&digests.iter().flat_map(|digest| digest.to_le_bytes()).collect::<Vec<u8>>()).max(1)
+    let bytes: Vec<u8> = digests.iter().flat_map(|digest| digest.to_le_bytes()).collect();
+    XxHash3_64::oneshot(&bytes).max(1)
 }

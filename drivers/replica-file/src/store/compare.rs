@@ -60,12 +60,12 @@ impl Store {
         };
 
         for part in self.by_region(self.blocks(&bytes)?) {
-            let index = part.start / self.header().region_blocks();
-            if self.summary(index) == Summary::EMPTY && !self.is_in_image(part.start) {
+            if self.is_hole_from(part.start) {
                 push(part, Source::Hole);
                 continue;
             }
 
+            let index = part.start / self.header().region_blocks();
             for (block, entry) in part.clone().zip(self.region(index).await?.get(&part)) {
                 let source = match entry.accepted() {
                     Entry::UNWRITTEN if self.is_in_image(block) => Source::Image,
@@ -86,6 +86,11 @@ impl Store {
         Ok(self.digest_of_entries(index).await? ^ self.image_salt(index * self.header().region_blocks()))
     }
 
+    /// Whether the block's region is empty, and has no image under it from this block on.
+    fn is_hole_from(&self, block: u64) -> bool {
+        self.summary(block / self.header().region_blocks()) == Summary::EMPTY && !self.is_in_image(block)
+    }
+
     fn image_salt(&self, block: u64) -> u64 {
         if self.is_in_image(block) { FROM_IMAGE } else { 0 }
     }
@@ -102,9 +107,11 @@ impl Store {
         }
 
         let region = self.region(index).await?;
+        if region.stored.get() == Stored::Lost {
+            return Ok(self.summary(index).checksum());
+        }
         let entries: Vec<Entry> = region.entries.borrow().iter().map(|entry| entry.intact()).collect();
-        let is_lost = region.stored.get() == Stored::Lost;
-        Ok(if is_lost { self.summary(index) } else { Summary::of(&entries) }.checksum())
+        Ok(Summary::of(&entries).checksum())
     }
 
     /// Like `region_digest`, for each part of `part_bytes` of a region.
@@ -117,9 +124,10 @@ impl Store {
         }
 
         let region = self.region(index).await?;
-        let digest = |(part, entries): (u64, &[Entry])| match entries.contains(&Entry::UNWRITTEN) {
-            true => Entry::digest(entries) ^ self.image_salt(index * blocks + part * part_blocks),
-            false => Entry::digest(entries),
+        let digest = |(part, entries): (u64, &[Entry])| {
+            let first_block = index * blocks + part * part_blocks;
+            let salt = if entries.contains(&Entry::UNWRITTEN) { self.image_salt(first_block) } else { 0 };
+            Entry::digest(entries) ^ salt
         };
         Ok((0..).zip(region.entries.borrow().chunks(part_blocks as usize)).map(digest).collect())
     }
@@ -134,11 +142,7 @@ impl Store {
         let mut digests = Vec::new();
         for first in chunks.map(|chunk| chunk.saturating_mul(BLOCKS)) {
             let blocks = first..first.saturating_add(BLOCKS).min(header.size_bytes / BLOCK_BYTES);
-            let is_empty = |part: Range<u64>| {
-                self.summary(part.start / header.region_blocks()) == Summary::EMPTY
-                    && !self.is_in_image(part.start)
-            };
-            if self.by_region(blocks.clone()).all(is_empty) {
+            if self.by_region(blocks.clone()).all(|part| self.is_hole_from(part.start)) {
                 digests.push(0);
                 continue;
             }
@@ -159,7 +163,7 @@ impl Store {
         let first = index.saturating_mul(header.region_blocks());
         let count = header.region_blocks();
 
-        if index >= header.regions() || self.summary(index) == Summary::EMPTY && !self.is_in_image(first) {
+        if index >= header.regions() || self.is_hole_from(first) {
             return Ok(digests);
         }
 
@@ -179,12 +183,14 @@ impl Store {
 
         let unwritten = entries.iter().position(|entry| entry.accepted() == Entry::UNWRITTEN);
         let salt = unwritten.map_or(0, |at| self.image_salt(blocks.start + at as u64));
-        let is_zero = match &self.image {
-            _ if entries.iter().any(|entry| entry.is_data()) => false,
-            Some(image) if salt != 0 => {
-                image.is_hole(blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES).await
-            }
-            Some(_) | None => true,
+        let is_zero = if entries.iter().any(|entry| entry.is_data()) {
+            false
+        } else if let Some(image) = &self.image
+            && salt != 0
+        {
+            image.is_hole(blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES).await
+        } else {
+            true
         };
         Ok(if is_zero { 0 } else { (Entry::digest(entries) ^ salt).max(1) })
     }

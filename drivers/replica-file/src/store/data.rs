@@ -30,13 +30,16 @@ impl Store {
             parts.push(self.read_blocks(part).await?);
         }
 
+        // An aligned read within one region needs no copy.
+        if let [only] = &mut parts[..]
+            && only.len() == bytes
+        {
+            return Ok(std::mem::take(only));
+        }
+
+        let joined = parts.iter().map(|part| &part[..]).collect::<Vec<_>>().concat();
         let skipped = offset as usize % BLOCK;
-        Ok(match &mut parts[..] {
-            [only] if only.len() == bytes => std::mem::take(only),
-            _ => Buffer::from(
-                &parts.iter().map(|part| &part[..]).collect::<Vec<_>>().concat()[skipped..][..bytes],
-            ),
-        })
+        Ok(Buffer::from(&joined[skipped..][..bytes]))
     }
 
     /// Reads blocks within one region. The caller holds their locks.
@@ -49,15 +52,20 @@ impl Store {
 
         let entries = region.get(&blocks);
         let mut first = blocks.start;
+        // A run is one block of data, or consecutive blocks without data that have the same entry.
         for run in entries.chunk_by(|one, other| one == other && !one.is_data()) {
             let bytes = &mut buffer[(first - blocks.start) as usize * BLOCK..][..run.len() * BLOCK];
-            match (&self.cipher, &self.image) {
-                (Some(cipher), _) if run[0].is_data() => cipher.decrypt(first, bytes),
-                (None, _) if run[0].is_data() => {}
-                (_, Some(image)) if run[0] == Entry::UNWRITTEN && self.is_in_image(first) => {
-                    bytes.copy_from_slice(&read(&**image, first * BLOCK_BYTES, bytes.len()).await?);
+            if run[0].is_data() {
+                if let Some(cipher) = &self.cipher {
+                    cipher.decrypt(first, bytes);
                 }
-                _ => bytes.fill(0),
+            } else if let Some(image) = &self.image
+                && run[0] == Entry::UNWRITTEN
+                && self.is_in_image(first)
+            {
+                bytes.copy_from_slice(&read(&**image, first * BLOCK_BYTES, bytes.len()).await?);
+            } else {
+                bytes.fill(0);
             }
 
             first += run.len() as u64;
@@ -74,9 +82,10 @@ impl Store {
         blocks: &Range<u64>,
     ) -> io::Result<(Buffer, Vec<u64>)> {
         let entries = region.get(blocks);
-        let mut buffer = match entries.iter().any(|entry| entry.is_data()) {
-            true => self.read_stored(self.position(blocks.start), bytes_of(blocks)).await?.buffer,
-            false => Buffer::zeroed(bytes_of(blocks)),
+        let mut buffer = if entries.iter().any(|entry| entry.is_data()) {
+            self.read_stored(self.position(blocks.start), bytes_of(blocks)).await?.buffer
+        } else {
+            Buffer::zeroed(bytes_of(blocks))
         };
 
         let mut bad = Vec::new();
@@ -93,14 +102,18 @@ impl Store {
             if !is_intact {
                 bad.push(block);
             }
-            if is_intact == entry.is_damaged() {
-                findings.push((block, if is_intact { entry.intact() } else { entry.damaged() }));
+            if is_intact && entry.is_damaged() {
+                findings.push((block, entry.intact()));
+            } else if !is_intact && !entry.is_damaged() {
+                findings.push((block, entry.damaged()));
             }
         }
 
         if !findings.is_empty() {
             let writer = self.entry_writer(region).await?;
-            findings.into_iter().for_each(|(block, entry)| writer.set(block, &[entry]));
+            for (block, entry) in findings {
+                writer.set(block, &[entry]);
+            }
             self.flush().await?;
         }
 
@@ -161,16 +174,16 @@ impl Store {
         mut data: Buffer,
         lost: &[u64],
     ) -> io::Result<()> {
-        let encode = |(block, bytes): (u64, &mut [u8; BLOCK])| {
+        let mut entries = Vec::with_capacity(data.len() / BLOCK);
+        for (block, bytes) in blocks.clone().zip(data.as_chunks_mut::<BLOCK>().0) {
             if let Some(cipher) = self.cipher.as_ref()
                 && !is_zero(bytes)
             {
                 cipher.encrypt(block, bytes);
             }
-            if lost.contains(&block) { Entry::LOST } else { self.entry_of(block, bytes) }
-        };
+            entries.push(if lost.contains(&block) { Entry::LOST } else { self.entry_of(block, bytes) });
+        }
 
-        let entries: Vec<Entry> = blocks.clone().zip(data.as_chunks_mut::<BLOCK>().0).map(encode).collect();
         let region = self.region_of(blocks.start).await?;
         let writer = self.writer(&region, &blocks).await?;
         let written = self.write_at(self.position(blocks.start), data).await;
@@ -229,7 +242,10 @@ impl Store {
             match self.recompute(part.start, &mut entries).await {
                 Ok(()) => writer.set(part.start, &entries),
                 // The region stays dirty, and is recovered at the next start.
-                Err(error) => return drop(self.fail(format!("the file cannot be read: {error}"))),
+                Err(error) => {
+                    self.fail(format!("the file cannot be read: {error}"));
+                    return;
+                }
             }
         }
     }

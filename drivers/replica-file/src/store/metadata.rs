@@ -29,7 +29,8 @@ impl Store {
                     bad.insert(page);
                 }
                 let is_used = (table.len() as u64) < header.regions();
-                table.push(summary.unwrap_or(if is_used { Summary::DIRTY } else { Summary::EMPTY }));
+                let fallback = if is_used { Summary::DIRTY } else { Summary::EMPTY };
+                table.push(summary.unwrap_or(fallback));
             }
         }
 
@@ -116,23 +117,30 @@ impl Store {
         stored: &[Entry],
     ) -> io::Result<Option<Vec<Entry>>> {
         let blocks = self.blocks_of(index);
-        let mut found = vec![Entry::ZERO; (blocks.end - blocks.start) as usize];
-        self.recompute_region(index, &mut found).await?;
-        found.resize(stored.len(), Entry::UNWRITTEN);
+        let mut computed = vec![Entry::ZERO; (blocks.end - blocks.start) as usize];
+        self.recompute_region(index, &mut computed).await?;
+        computed.resize(stored.len(), Entry::UNWRITTEN);
 
-        let is_unwritten: [fn(Entry, Entry) -> bool; 4] = [
+        // Each guess says, from a block's stored and computed entries, whether it was never written.
+        let guesses: [fn(Entry, Entry) -> bool; 4] = [
             |stored, _| stored == Entry::UNWRITTEN,
-            |stored, found| found == Entry::ZERO && stored != Entry::ZERO,
-            |stored, found| found == Entry::ZERO && stored == Entry::UNWRITTEN,
+            |stored, computed| computed == Entry::ZERO && stored != Entry::ZERO,
+            |stored, computed| computed == Entry::ZERO && stored == Entry::UNWRITTEN,
             |_, _| false,
         ];
 
-        let mut attempts = is_unwritten.into_iter().map(|is_unwritten| -> Vec<Entry> {
-            let pairs = stored.iter().zip(&found);
-            pairs
-                .map(|(stored, found)| if is_unwritten(*stored, *found) { Entry::UNWRITTEN } else { *found })
-                .collect()
-        });
-        Ok(attempts.find(|entries| Summary::of(entries).checksum() == self.summary(index).checksum()))
+        for is_unwritten in guesses {
+            let mut entries = computed.clone();
+            for (entry, stored) in entries.iter_mut().zip(stored) {
+                if is_unwritten(*stored, *entry) {
+                    *entry = Entry::UNWRITTEN;
+                }
+            }
+
+            if Summary::of(&entries).checksum() == self.summary(index).checksum() {
+                return Ok(Some(entries));
+            }
+        }
+        Ok(None)
     }
 }

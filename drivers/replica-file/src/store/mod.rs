@@ -162,12 +162,13 @@ impl Store {
         };
         store.load_table().await?;
 
-        let regions = |is: fn(Summary) -> bool| -> BTreeSet<u64> {
-            (0..header.regions()).filter(|region| is(store.summary(*region))).collect()
+        let regions_where = |predicate: fn(Summary) -> bool| -> BTreeSet<u64> {
+            (0..header.regions()).filter(|region| predicate(store.summary(*region))).collect()
         };
-        store.unrecovered.replace(regions(Summary::is_dirty));
+        store.unrecovered.replace(regions_where(Summary::is_dirty));
 
-        for region in regions(Summary::has_damage) {
+        // Loading a region counts its damaged blocks.
+        for region in regions_where(Summary::has_damage) {
             store.region(region).await?;
         }
 
@@ -197,11 +198,16 @@ impl Store {
 
     /// Fails if the store must be opened again.
     pub fn ensure_usable(&self) -> io::Result<()> {
-        self.failure.borrow().as_ref().map_or(Ok(()), |why| Err(io::Error::other(why.clone())))
+        match &*self.failure.borrow() {
+            Some(why) => Err(io::Error::other(why.clone())),
+            None => Ok(()),
+        }
     }
 
     fn fail(&self, why: String) -> io::Error {
-        self.journal.iter().for_each(Journal::discard);
+        if let Some(journal) = &self.journal {
+            journal.discard();
+        }
         self.stop(why)
     }
 
@@ -244,8 +250,10 @@ impl Store {
         }
 
         self.flushed.set(changes);
-        if self.urgent.borrow().is_empty() {
-            self.journal.iter().for_each(Journal::clear);
+        if let Some(journal) = &self.journal
+            && self.urgent.borrow().is_empty()
+        {
+            journal.clear();
         }
 
         Ok(())
@@ -264,9 +272,11 @@ impl Store {
     fn take_changed_pages(&self) -> Vec<(u64, Buffer)> {
         let urgent = self.urgent.borrow();
         let mut pages = Vec::new();
-        for (index, region) in
-            self.regions.borrow().iter().filter(|(index, _)| self.summary(**index).is_dirty())
-        {
+        for (index, region) in self.regions.borrow().iter() {
+            if !self.summary(*index).is_dirty() {
+                continue;
+            }
+
             let mut changed = region.changed_pages.borrow_mut();
             for (page, is_changed) in changed.iter_mut().enumerate() {
                 if *is_changed && pages.len() < CHECKPOINT_PAGES_MAX && !urgent.contains(&(*index, page)) {
@@ -293,7 +303,8 @@ impl Store {
         // The header's sync also covers these entry pages. Recovery does not need them, so a failure is
         // harmless.
         let _ = self.write_all(self.take_changed_pages()).await;
-        self.write_header(self.header()).await.map(|()| self.header().generation)
+        self.write_header(self.header()).await?;
+        Ok(self.header().generation)
     }
 
     pub async fn update_scrub(&self, update: impl FnOnce(&mut Scrub)) -> io::Result<()> {

@@ -152,10 +152,12 @@ impl Store {
         }
 
         let (entries, stored) = self.load(index).await?;
-        match entries.iter().filter(|entry| entry.is_damaged()).count() {
-            0 => self.damaged.borrow_mut().remove(&index),
-            count => self.damaged.borrow_mut().insert(index, count as u64),
-        };
+        let damaged_blocks = entries.iter().filter(|entry| entry.is_damaged()).count() as u64;
+        if damaged_blocks == 0 {
+            self.damaged.borrow_mut().remove(&index);
+        } else {
+            self.damaged.borrow_mut().insert(index, damaged_blocks);
+        }
 
         let was_dirty = self.unrecovered.borrow_mut().remove(&index);
         let region = Rc::new(Region {
@@ -175,17 +177,22 @@ impl Store {
 
         self.regions.borrow_mut().insert(index, region.clone());
         if self.regions.borrow().len() > CACHED_MAX {
-            let mut excess = CACHED_MAX / 16;
-            self.evict(|_| excess.checked_sub(1).map(|left| excess = left).is_some());
+            self.evict(CACHED_MAX / 16, |_| true);
         }
 
         Ok(region)
     }
 
-    /// Drops clean regions that nobody uses.
-    fn evict(&self, mut is_wanted: impl FnMut(&Region) -> bool) {
+    /// Drops up to `count_max` clean regions that nobody uses and that `is_due` selects.
+    fn evict(&self, count_max: usize, is_due: impl Fn(&Region) -> bool) {
+        let mut evicted = 0;
         self.regions.borrow_mut().retain(|index, region| {
-            Rc::strong_count(region) > 1 || self.summary(*index).is_dirty() || !is_wanted(region)
+            let is_needed = Rc::strong_count(region) > 1 || self.summary(*index).is_dirty();
+            if is_needed || evicted == count_max || !is_due(region) {
+                return true;
+            }
+            evicted += 1;
+            false
         });
     }
 
@@ -195,11 +202,9 @@ impl Store {
         let bytes = self.read_stored(header.entries_offset(index), header.entries_bytes() as usize).await?;
         let mut entries = Entry::decode(&bytes.buffer, header.region_blocks() as usize);
         for page in bytes.unreadable {
-            entries
-                .iter_mut()
-                .skip(page * PAGE_ENTRIES)
-                .take(PAGE_ENTRIES)
-                .for_each(|entry| *entry = Entry::LOST);
+            for entry in entries.iter_mut().skip(page * PAGE_ENTRIES).take(PAGE_ENTRIES) {
+                *entry = Entry::LOST;
+            }
         }
 
         Ok(entries)
@@ -216,9 +221,10 @@ impl Store {
         let mut entries = self.read_entries(index).await?;
         if summary.is_dirty() {
             let stored = entries.clone();
-            match summary {
-                Summary::DIRTY => self.recompute_region(index, &mut entries).await?,
-                _ => self.recompute_parts(index, &mut entries).await?,
+            if summary == Summary::DIRTY {
+                self.recompute_region(index, &mut entries).await?;
+            } else {
+                self.recompute_parts(index, &mut entries).await?;
             }
             self.resolve_differences(index, &mut entries, &stored).await?;
             return Ok((entries, Stored::Intact));
@@ -285,12 +291,13 @@ impl Store {
         let stored = self.read_stored(self.position(first_block), entries.len() * BLOCK).await?;
         for (at, (entry, bytes)) in entries.iter_mut().zip(stored.buffer.as_chunks::<BLOCK>().0).enumerate() {
             let block = first_block + at as u64;
-            if entry.is_damaged() || *entry == Entry::UNWRITTEN && self.is_in_image(block) {
+            let is_image = *entry == Entry::UNWRITTEN && self.is_in_image(block);
+            if entry.is_damaged() || is_image {
                 continue;
             }
-            let found =
+            let computed =
                 if stored.unreadable.contains(&at) { Entry::LOST } else { self.entry_of(block, bytes) };
-            *entry = if entry.is_unverified() { found.unverified() } else { found };
+            *entry = if entry.is_unverified() { computed.unverified() } else { computed };
         }
 
         Ok(())
@@ -333,24 +340,25 @@ impl Store {
     }
 
     async fn mark<'a>(&'a self, region: &'a Region, needed: Summary) -> io::Result<Writer<'a>> {
-        let want = || {
-            let mut wanted = self.wanted.borrow_mut();
-            wanted.entry(region.index).and_modify(|all| *all = all.union(needed)).or_insert(needed);
-        };
         region.writers.set(region.writers.get() + 1);
-
         let writer = Writer { store: self, region };
+
         if !region.marked.get().covers(needed) {
-            want();
+            self.add_wanted(region.index, needed);
             let _metadata = self.metadata.lock().await;
             if !region.marked.get().covers(needed) {
                 // Add the region to `wanted` again: while we waited for the lock, another writer's failed
                 // `mark_wanted` may have removed it.
-                want();
+                self.add_wanted(region.index, needed);
                 self.mark_wanted().await?;
             }
         }
         Ok(writer)
+    }
+
+    fn add_wanted(&self, region: u64, needed: Summary) {
+        let mut wanted = self.wanted.borrow_mut();
+        wanted.entry(region).and_modify(|parts| *parts = parts.union(needed)).or_insert(needed);
     }
 
     /// Marks the wanted parts dirty. One sync serves all waiting writers.
@@ -371,7 +379,8 @@ impl Store {
             self.write_entries(&broken).await?;
         }
 
-        let is_busy = self.markings.replace(self.markings.get().saturating_add(1)) >= PART_MARKINGS_MAX;
+        let is_busy = self.markings.get() >= PART_MARKINGS_MAX;
+        self.markings.set(self.markings.get().saturating_add(1));
         for region in &wanted {
             let before = self.summary(region.index);
             if !before.is_dirty() {
@@ -419,9 +428,9 @@ impl Store {
         regions.iter().for_each(|region| region.marked.set(Summary::EMPTY));
         self.flush_locked().await?;
         self.write_entries(&regions).await?;
-        regions
-            .iter()
-            .for_each(|region| self.set_summary(region.index, Summary::of(&region.entries.borrow())));
+        for region in &regions {
+            self.set_summary(region.index, Summary::of(&region.entries.borrow()));
+        }
         self.write_table(regions.iter().map(|region| table_page(region.index)).collect()).await?;
         self.sync().await
     }
@@ -439,14 +448,15 @@ impl Store {
         let (mut due, mut busy): (Vec<_>, Vec<_>) = self.idle_dirty_regions().into_iter().partition(is_quiet);
         busy.retain(|region| {
             let is_whole = self.summary(region.index) == Summary::DIRTY;
-            region.dirty_since.get() + if is_whole { DIRTY_TICKS_MAX } else { QUIET_TICKS } <= now
+            let ticks_max = if is_whole { DIRTY_TICKS_MAX } else { QUIET_TICKS };
+            region.dirty_since.get() + ticks_max <= now
         });
 
         busy.sort_by_key(|region| region.dirty_since.get());
         due.extend(busy.into_iter().take(RENEWED_MAX));
         self.clean_locked(due).await?;
         drop(metadata);
-        self.evict(|region| region.used_at.get() + QUIET_TICKS <= now);
+        self.evict(usize::MAX, |region| region.used_at.get() + QUIET_TICKS <= now);
         self.verify_dirty(now).await
     }
 
@@ -459,10 +469,12 @@ impl Store {
             dirty.into_iter().partition(|region| self.summary(region.index) == Summary::DIRTY);
         for region in partly {
             let summary = self.summary(region.index);
-            let parts =
-                Some(summary).filter(|summary| summary.is_dirty()).into_iter().flat_map(Summary::dirty_parts);
             let verified = region.verified.replace(summary);
-            for part in parts.filter(|part| !verified.is_dirty_at(*part)) {
+            // The region may have been cleaned while an earlier one was verified.
+            if !summary.is_dirty() {
+                continue;
+            }
+            for part in summary.dirty_parts().filter(|part| !verified.is_dirty_at(*part)) {
                 self.verify(&region, self.blocks_of_part(region.index, part)).await?;
             }
         }

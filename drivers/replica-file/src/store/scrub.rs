@@ -58,19 +58,19 @@ impl Store {
     pub async fn damage(&self, offset: u64, count_max: usize) -> io::Result<Vec<u64>> {
         let first = offset / self.header().region_bytes;
         let regions: Vec<u64> = self.damaged.borrow().range(first..).map(|(region, _)| *region).collect();
-        let mut found = Vec::new();
+        let mut offsets = Vec::new();
         for index in regions {
             let blocks = self.blocks_of(index);
             let entries = self.region(index).await?.get(&blocks);
             let damaged = blocks.zip(entries).filter(|(_, entry)| entry.is_damaged());
-            found.extend(damaged.map(|(block, _)| block * BLOCK_BYTES).filter(|at| *at >= offset));
-            if found.len() >= count_max {
+            offsets.extend(damaged.map(|(block, _)| block * BLOCK_BYTES).filter(|at| *at >= offset));
+            if offsets.len() >= count_max {
                 break;
             }
         }
 
-        found.truncate(count_max);
-        Ok(found)
+        offsets.truncate(count_max);
+        Ok(offsets)
     }
 
     fn block_at(&self, offset: u64) -> io::Result<Range<u64>> {
@@ -82,7 +82,8 @@ impl Store {
     pub async fn checksum(&self, offset: u64) -> io::Result<u64> {
         let block = self.block_at(offset)?;
         let entry = self.region_of(block.start).await?.get(&block)[0];
-        if entry.is_data() || entry.is_lost() && offset % BLOCK_BYTES == Self::OR_LOST {
+        let accepts_lost = offset % BLOCK_BYTES == Self::OR_LOST;
+        if entry.is_data() || (entry.is_lost() && accepts_lost) {
             Ok(entry.intact().0)
         } else {
             Err(damage("the block has no checksum"))
@@ -95,7 +96,9 @@ impl Store {
             return false;
         }
         let mut stored = data.to_vec();
-        self.cipher.iter().for_each(|cipher| cipher.encrypt(offset / BLOCK_BYTES, &mut stored));
+        if let Some(cipher) = &self.cipher {
+            cipher.encrypt(offset / BLOCK_BYTES, &mut stored);
+        }
         self.checksum(offset).await.is_ok_and(|checksum| checksum == Entry::of(&stored).0)
     }
 

@@ -25,7 +25,11 @@ pub fn contradicted(offset: u64, own: &mut [u64], witness: &[u64]) -> Vec<u64> {
         if !entry.is_unverified() || witness.is_unverified() || witness.is_damaged() {
             continue;
         }
-        if entry.accepted() == witness { *own = witness.0 } else { offsets.push(offset) }
+        if entry.accepted() == witness {
+            *own = witness.0;
+        } else {
+            offsets.push(offset);
+        }
     }
     offsets
 }
@@ -53,26 +57,24 @@ impl Store {
     pub async fn unverified_regions(&self, offset: u64, count_max: usize) -> io::Result<Vec<u64>> {
         self.ensure_usable()?;
         let header = self.header();
-        let mut found = Vec::new();
+        let mut offsets = Vec::new();
         for index in offset.div_ceil(header.region_bytes)..header.regions() {
-            if found.len() == count_max {
+            if offsets.len() == count_max {
                 break;
             }
 
             let summary = self.summary(index);
-            if (summary.is_dirty() || summary.has_damage())
-                && self
-                    .region(index)
-                    .await?
-                    .get(&self.blocks_of(index))
-                    .into_iter()
-                    .any(Entry::is_replaceable)
-            {
-                found.push(index * header.region_bytes);
+            if !summary.is_dirty() && !summary.has_damage() {
+                continue;
+            }
+
+            let entries = self.region(index).await?.get(&self.blocks_of(index));
+            if entries.into_iter().any(Entry::is_replaceable) {
+                offsets.push(index * header.region_bytes);
             }
         }
 
-        Ok(found)
+        Ok(offsets)
     }
 
     /// Returns the raw checksum entries of `count` blocks from `offset` on, as input for [`contradicted`].
@@ -85,7 +87,7 @@ impl Store {
         for part in self.by_region(first..end) {
             for (block, entry) in part.clone().zip(self.region_of(part.start).await?.get(&part)) {
                 let is_image = entry == Entry::UNWRITTEN && self.is_in_image(block);
-                entries.push(if is_image { Entry::IMAGE } else { entry }.0);
+                entries.push(if is_image { Entry::IMAGE.0 } else { entry.0 });
             }
         }
 

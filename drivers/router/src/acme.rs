@@ -107,8 +107,8 @@ impl Account {
         let parsed = serde_json::from_str(credentials)
             .map_err(|_| io::Error::other("the stored credentials of the ACME account are damaged"))?;
         let action = format!("use the ACME account at {}", directory.url);
-        let inner =
-            step(&action, STEP_TIMEOUT, Outbound::to(directory)?.builder().from_credentials(parsed)).await?;
+        let builder = Outbound::to(directory)?.builder();
+        let inner = step(&action, STEP_TIMEOUT, builder.from_credentials(parsed)).await?;
         Ok(Self { inner, credentials: credentials.to_owned() })
     }
 
@@ -150,9 +150,10 @@ impl Account {
             let mut is_preauthorized = true;
             if let Some(mut authorization) = inner.authorizations().next().await.transpose()? {
                 if authorization.status == AuthorizationStatus::Valid {
-                    is_preauthorized = !authorization.challenges.iter().any(|challenge| {
+                    let has_passed_challenge = authorization.challenges.iter().any(|challenge| {
                         challenge.r#type == kind && challenge.status == ChallengeStatus::Valid
                     });
+                    is_preauthorized = !has_passed_challenge;
                 } else {
                     let offered = authorization.challenge(kind.clone()).ok_or(NO_CHALLENGE)?;
                     let key_authorization = offered.key_authorization().as_str().to_owned();
@@ -210,7 +211,8 @@ impl CertificateOrder {
             }
 
             let key = send!(inner.finalize())?;
-            Ok(Issued { chain: send!(inner.poll_certificate(&POLLING))?, key })
+            let chain = send!(inner.poll_certificate(&POLLING))?;
+            Ok(Issued { chain, key })
         };
         step(&format!("get a certificate for {host}"), FINISH_TIMEOUT, finish).await
     }
@@ -238,7 +240,7 @@ impl Outbound {
         let roots = directory.root.as_deref().map(read_certificates).transpose().map_err(|error| {
             io::Error::other(format!("cannot use the root certificate of the ACME server: {error}"))
         })?;
-        let roots: Option<String> = roots.map(|all| all.iter().map(to_pem).collect());
+        let roots: Option<String> = roots.map(|certificates| certificates.iter().map(to_pem).collect());
         let client = scp_host::outbound::http_client(roots.as_deref())?.https_only(true);
         let client = client.redirect(reqwest::redirect::Policy::none()).build().map_err(io::Error::other)?;
         Ok(Self(client))
@@ -264,6 +266,7 @@ impl HttpClient for Outbound {
     }
 }
 
+/// Runs one step with a deadline, and words its failure for the user.
 async fn step<T>(
     action: &str,
     patience: Duration,
@@ -291,11 +294,22 @@ fn explain(error: &Error) -> String {
 }
 
 fn advice(problem: &Problem) -> &'static str {
-    let mentions = |word: &str| problem.detail.as_deref().is_some_and(|detail| detail.contains(word));
-    match problem.r#type.as_deref().and_then(|urn| urn.rsplit(':').next()).unwrap_or_default() {
-        "externalAccountRequired" => "; set the CA's key with --acme-eab-id and --acme-eab-key",
-        _ if mentions("xternal account") => "; check --acme-eab-id and --acme-eab-key",
-        _ if mentions("TXT") => "; the CA must see the zone that --acme-dns-server updates",
+    // The type is a URN that ends with the error's name.
+    let name = problem.r#type.as_deref().and_then(|urn| urn.rsplit(':').next()).unwrap_or_default();
+    if name == "externalAccountRequired" {
+        return "; set the CA's key with --acme-eab-id and --acme-eab-key";
+    }
+
+    // The detail is more specific than the other types. It may start with a capital: "External account".
+    let detail = problem.detail.as_deref().unwrap_or_default();
+    if detail.contains("xternal account") {
+        return "; check --acme-eab-id and --acme-eab-key";
+    }
+    if detail.contains("TXT") {
+        return "; the CA must see the zone that --acme-dns-server updates";
+    }
+
+    match name {
         "dns" => "; create a DNS record that points the name to the router's address",
         "connection" => "; the name must point to the router's address, and the CA must reach port 80 there",
         "unauthorized" | "incorrectResponse" => {

@@ -68,17 +68,17 @@ pub fn load(chain: &str, key: &str) -> io::Result<CertifiedKey> {
     let mut rest: Vec<usize> =
         (0..parsed.len()).filter(|index| certificates[*index] != certificates[leaf]).collect();
 
+    // Follow the issuers from the leaf. Certificates outside that path go last.
     let mut order = vec![leaf];
     let mut last = leaf;
     while let Some(at) = rest.iter().position(|index| parsed[*index].subject() == parsed[last].issuer()) {
         last = rest.remove(at);
         order.push(last);
     }
+    order.extend(rest);
 
-    Ok(CertifiedKey::new(
-        order.into_iter().chain(rest).map(|index| certificates[index].clone()).collect(),
-        key,
-    ))
+    let sorted = order.into_iter().map(|index| certificates[index].clone()).collect();
+    Ok(CertifiedKey::new(sorted, key))
 }
 
 /// Reads the certificates, and fails unless there is at least one.
@@ -121,16 +121,18 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
     match *name {
         GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
         GeneralName::IPAddress(bytes) => {
-            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-                .ok()
-                .map(|address| address.to_string())
+            let address = match <[u8; 4]>::try_from(bytes) {
+                Ok(v4) => IpAddr::from(v4),
+                Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
+            };
+            Some(address.to_string())
         }
         _ => None,
     }
 }
 
 pub(crate) fn to_pem(der: &CertificateDer<'_>) -> String {
+    // 48 bytes give the 64 characters of a PEM line.
     let lines: String = der.chunks(48).map(|line| data_encoding::BASE64.encode(line) + "\n").collect();
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }

@@ -27,8 +27,8 @@ impl<'a> Record<'a> {
         let name = format!("_acme-challenge.{}.", host.trim_start_matches("*."));
         let mut zone = name.as_str();
         while let Some((_, parent)) = zone.split_once('.') {
-            if query(&server.host, server.port, zone, "SOA").await?.is_some_and(|answers| !answers.is_empty())
-            {
+            let answers = query(&server.host, server.port, zone, "SOA").await?;
+            if answers.is_some_and(|answers| !answers.is_empty()) {
                 return Ok(Self { server, zone: zone.to_owned(), name: name.clone() });
             }
             zone = parent;
@@ -44,28 +44,27 @@ impl<'a> Record<'a> {
     pub(super) async fn publish(&self, value: &str) -> io::Result<()> {
         let name = &self.name;
         self.update(&format!("update delete {name} TXT\nupdate add {name} 60 TXT \"{value}\"")).await?;
-        if !self.on_primary(name, "TXT").await?.iter().any(|found| found == value) {
+        if !self.query_primary(name, "TXT").await?.iter().any(|served| served == value) {
             return Err(io::Error::other(format!(
                 "the DNS server accepted {name} but does not serve it; check that name for a CNAME, a delegation or another view"
             )));
         }
 
         let started_at = Instant::now();
-        for secondary in self.on_primary(&self.zone, "NS").await? {
-            let addresses = self.on_primary(&secondary, "A").await?;
+        for secondary in self.query_primary(&self.zone, "NS").await? {
+            let addresses = self.query_primary(&secondary, "A").await?;
             if addresses.contains(&self.server.host) || secondary.trim_end_matches('.') == self.server.host {
                 continue;
             }
 
+            let address = addresses.first().unwrap_or(&secondary);
             loop {
-                match query(addresses.first().unwrap_or(&secondary), DNS_PORT, name, "TXT")
-                    .await
-                    .ok()
-                    .flatten()
-                {
-                    Some(values) if values.iter().any(|found| found == value) => break,
-                    None if started_at.elapsed() > PROPAGATION_ASSUMED => break,
-                    Some(_) if started_at.elapsed() > PROPAGATION_MAX => {
+                let served = query(address, DNS_PORT, name, "TXT").await.ok().flatten();
+                let waited = started_at.elapsed();
+                match served {
+                    Some(values) if values.iter().any(|served| served == value) => break,
+                    None if waited > PROPAGATION_ASSUMED => break,
+                    Some(_) if waited > PROPAGATION_MAX => {
                         return Err(io::Error::other(format!(
                             "{name} did not reach the DNS server {secondary} in {} s; check NOTIFY and zone transfers",
                             PROPAGATION_MAX.as_secs()
@@ -84,7 +83,7 @@ impl<'a> Record<'a> {
         self.update(&format!("update delete {} TXT \"{value}\"", self.name)).await
     }
 
-    async fn on_primary(&self, name: &str, kind: &str) -> io::Result<Vec<String>> {
+    async fn query_primary(&self, name: &str, kind: &str) -> io::Result<Vec<String>> {
         Ok(query(&self.server.host, self.server.port, name, kind).await?.unwrap_or_default())
     }
 
@@ -141,13 +140,17 @@ async fn query(server: &str, port: u16, name: &str, kind: &str) -> io::Result<Op
     }
 
     let text = String::from_utf8_lossy(&output.stdout);
-    let values = text.lines().filter_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        [owner, _, "IN", found, value, ..] if found == kind && owner.eq_ignore_ascii_case(name) => {
-            Some(value.trim_matches('"').to_owned())
-        }
-        _ => None,
-    });
-    Ok(text.contains("flags: qr aa").then(|| values.collect()))
+    let is_authoritative = text.contains("flags: qr aa");
+    let values = text.lines().filter_map(|line| parse_answer(line, name, kind));
+    Ok(is_authoritative.then(|| values.collect()))
+}
+
+/// Returns the value of a line `OWNER TTL IN TYPE VALUE` of `dig`, if the record has this name and type.
+fn parse_answer(line: &str, name: &str, kind: &str) -> Option<String> {
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let [owner, _ttl, "IN", record_kind, value, ..] = fields[..] else { return None };
+    let is_match = record_kind == kind && owner.eq_ignore_ascii_case(name);
+    is_match.then(|| value.trim_matches('"').to_owned())
 }
 
 fn explain_missing(error: io::Error) -> io::Error {

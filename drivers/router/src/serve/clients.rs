@@ -4,6 +4,7 @@
 
 use std::{
     collections::HashMap,
+    hash::Hash,
     net::{IpAddr, Ipv6Addr},
     sync::{Arc, Mutex},
 };
@@ -34,11 +35,18 @@ struct Counts {
 
 impl Counts {
     fn release(&mut self, project: Option<ProjectId>) {
-        if let Some(project) = project
-            && let Some(count @ 2..) = self.by_project.remove(&project)
-        {
-            self.by_project.insert(project, count - 1);
+        if let Some(project) = project {
+            decrement(&mut self.by_project, project);
         }
+    }
+}
+
+/// Lowers a count, and removes it when it reaches zero.
+fn decrement<K: Eq + Hash>(counts: &mut HashMap<K, usize>, key: K) {
+    if let Some(count) = counts.remove(&key)
+        && count > 1
+    {
+        counts.insert(key, count - 1);
     }
 }
 
@@ -52,6 +60,7 @@ pub(super) struct Permit {
 
 impl Clients {
     pub fn new(limits: &Limits) -> Arc<Self> {
+        // Each client needs two descriptors: its own connection, and one to a backend.
         let affordable = (raise_file_limit().saturating_sub(FILES_RESERVED) / 2).try_into();
         Arc::new(Self {
             total_max: limits.connections.min(affordable.unwrap_or(usize::MAX)),
@@ -63,6 +72,7 @@ impl Clients {
     pub fn admit(self: &Arc<Self>, address: IpAddr, proxies: &[IpRange]) -> Option<Permit> {
         let client = match address {
             IpAddr::V4(_) => address,
+            // An IPv6 client can use any address of its /64.
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         };
         let is_proxy = address.is_loopback() || proxies.iter().any(|proxy| proxy.contains(address));
@@ -116,7 +126,8 @@ impl Permit {
             return false;
         }
 
-        counts.release(charged.replace(project));
+        let previous = charged.replace(project);
+        counts.release(previous);
         counts.by_project.insert(project, held + 1);
         true
     }
@@ -128,9 +139,7 @@ impl Drop for Permit {
         let mut counts = lock(&self.clients.counts);
         counts.total -= 1;
         counts.release(project);
-        if let Some(count @ 2..) = counts.by_client.remove(&self.client) {
-            counts.by_client.insert(self.client, count - 1);
-        }
+        decrement(&mut counts.by_client, self.client);
     }
 }
 

@@ -58,13 +58,15 @@ pub(super) async fn inherit(server: &Arc<Server>) -> Option<Predecessor> {
     let receive = async {
         let json = control::read_message(&mut stream).await?;
         for Offered { endpoint, namespace_id } in control::receive::<Vec<Offered>>(&mut stream).await? {
-            let socket = Arc::new(TcpListener::from_std(receive_descriptor(&stream).await?.into())?);
+            let descriptor = receive_descriptor(&stream).await?;
+            let socket = Arc::new(TcpListener::from_std(descriptor.into())?);
             server.listeners.lock().await.inherited.insert(endpoint, Bound { socket, namespace_id });
         }
         server.configure(json).await
     };
 
-    if let Err(error) = timeout(TAKEOVER_TIMEOUT, receive).await.unwrap_or_else(|late| Err(late.into())) {
+    let received = timeout(TAKEOVER_TIMEOUT, receive).await.unwrap_or_else(|late| Err(late.into()));
+    if let Err(error) = received {
         tracing::warn!(%error, "cannot take over from the previous router; its ports are bound again");
     }
 
@@ -85,6 +87,8 @@ pub(super) async fn hand_over(server: &Arc<Server>, mut stream: UnixStream) -> i
     for (_, bound) in bound {
         send_descriptor(&stream, bound.socket.as_fd()).await?;
     }
+
+    // The new process sends one byte when it accepts connections.
     stream.read_u8().await?;
     server.retired.cancel();
     server.listeners.lock().await.reconcile(server).await;
@@ -96,7 +100,7 @@ pub(super) async fn drain(server: &Arc<Server>) {
     server.retired.cancelled().await;
     server.connections.close();
 
-    let follow = async {
+    let keep_following = async {
         loop {
             if let Err(error) = follow(server).await {
                 tracing::debug!(%error, "cannot follow the new router's configuration");
@@ -113,7 +117,7 @@ pub(super) async fn drain(server: &Arc<Server>) {
 
     tokio::select! {
         _ = timeout(server.settings.limits.drain_time, drained) => {}
-        () = follow => {}
+        () = keep_following => {}
     }
 }
 

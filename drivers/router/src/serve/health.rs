@@ -33,26 +33,31 @@ pub(super) async fn run(server: &Arc<Server>) {
         for pool in table.pools.values() {
             pool.backends().for_each(|backend| backend.idle.expire(now));
             let mut usage = lock(&pool.usage);
-            if std::mem::take(&mut usage.is_used) || pool.backends().any(|backend| backend.active() > 0) {
+            let was_used = std::mem::take(&mut usage.is_used);
+            if was_used || pool.backends().any(|backend| backend.active() > 0) {
                 usage.used_at = Some(now);
             }
 
             let checked_at = usage.checked_at;
             let is_in_use = usage.used_at.is_some_and(|at| now - at < IN_USE);
             drop(usage);
+
+            let is_due = |interval: Duration| checked_at.is_none_or(|at| now - at >= interval);
             if let Some(monitor) = &pool.monitor {
-                if checked_at.is_none_or(|at| now - at >= Duration::from_secs(monitor.interval_s.into())) {
+                if is_due(Duration::from_secs(monitor.interval_s.into())) {
                     check_pool(server, pool, now);
                 }
-            } else if is_in_use && checked_at.is_none_or(|at| now - at >= INTERVAL) {
+            } else if is_in_use && is_due(INTERVAL) {
                 check_pool(server, pool, now);
-            } else if checked_at.is_none_or(|at| now - at >= UNUSED_INTERVAL) {
+            } else if is_due(UNUSED_INTERVAL) {
                 unused.push((checked_at, pool));
             }
         }
 
         unused.sort_unstable_by_key(|(checked_at, _)| *checked_at);
-        unused.iter().take(UNUSED_PER_TICK).for_each(|(_, pool)| check_pool(server, pool, now));
+        for (_, pool) in unused.into_iter().take(UNUSED_PER_TICK) {
+            check_pool(server, pool, now);
+        }
     }
 }
 
@@ -64,12 +69,14 @@ fn check_pool(server: &Arc<Server>, pool: &Arc<Pool>, now: Instant) {
         |member: &&PoolBackend| !member.is_draining && !pool.migrating.contains(&member.backend.id);
     for member in pool.members.iter().filter(is_checked) {
         let mut condition = lock(&member.backend.condition);
+        let has_responded = std::mem::take(&mut condition.has_responded);
         // Skip a `Connect` or `Responds` check if the backend is healthy and has responded to a client since
         // the last check.
-        let is_proven = std::mem::take(&mut condition.has_responded)
+        let is_proven = has_responded
             && condition.health == Health::Healthy
             && matches!(pool.check, Check::Connect | Check::Responds { .. });
-        if !is_proven && !std::mem::replace(&mut condition.is_being_checked, true) {
+        if !is_proven && !condition.is_being_checked {
+            condition.is_being_checked = true;
             tokio::spawn(check_backend(server.clone(), pool.clone(), member.backend.clone()));
         }
     }
@@ -78,15 +85,19 @@ fn check_pool(server: &Arc<Server>, pool: &Arc<Pool>, now: Instant) {
 async fn check_backend(server: Arc<Server>, pool: Arc<Pool>, backend: Arc<Backend>) {
     let result = probe(&server, &pool, &backend).await;
     if let Some(monitor) = &pool.monitor {
-        return count(&backend, monitor, result);
+        return record_monitor_result(&backend, monitor, result);
     }
 
     let mut condition = lock(&backend.condition);
     condition.is_being_checked = false;
 
-    let was_slow = std::mem::replace(&mut condition.was_slow, matches!(result, Ok(Outcome::Slow)));
+    let was_slow = condition.was_slow;
+    condition.was_slow = matches!(result, Ok(Outcome::Slow));
     let error = match result {
-        Ok(Outcome::Passed) => return condition.health = Health::Healthy,
+        Ok(Outcome::Passed) => {
+            condition.health = Health::Healthy;
+            return;
+        }
         // Tolerate one slow response, because marking the backend unhealthy would move all of its users'
         // sessions.
         Ok(Outcome::Slow) if !was_slow => return,
@@ -100,25 +111,29 @@ async fn check_backend(server: Arc<Server>, pool: Arc<Pool>, backend: Arc<Backen
 
 /// Records a check's result. A backend's health changes with its first check, and later only after as many
 /// checks as its monitor requires.
-fn count(backend: &Backend, monitor: &Monitor, result: io::Result<Outcome>) {
+fn record_monitor_result(backend: &Backend, monitor: &Monitor, result: io::Result<Outcome>) {
     let error = match result {
         Ok(Outcome::Passed) => None,
         Ok(Outcome::Slow) => Some(io::Error::other("the health check got no response in time")),
         Err(error) => Some(error),
     };
 
-    let (found, needed) =
+    let (observed, checks_needed) =
         if error.is_none() { (Health::Healthy, monitor.rise) } else { (Health::Unhealthy, monitor.fall) };
     let mut condition = lock(&backend.condition);
     condition.is_being_checked = false;
-    condition.contradictions = if condition.health == found { 0 } else { condition.contradictions + 1 };
+    condition.contradictions = if condition.health == observed { 0 } else { condition.contradictions + 1 };
 
-    if condition.contradictions < needed && condition.health != Health::default() {
+    let is_first_check = condition.health == Health::default();
+    if condition.contradictions < checks_needed && !is_first_check {
         return;
     }
 
     condition.contradictions = 0;
-    let Some(error) = error else { return condition.health = Health::Healthy };
+    let Some(error) = error else {
+        condition.health = Health::Healthy;
+        return;
+    };
     drop(condition);
     backend.fail(&error);
 }

@@ -48,6 +48,7 @@ pub(super) async fn serve(client: Arc<Client>, mut stream: Box<dyn Stream>) {
     serve_http1(client, stream).await;
 }
 
+/// Returns the TLS stream, and whether the client has chosen HTTP/2.
 async fn handshake(client: &Client, stream: Box<dyn Stream>) -> Option<(Box<dyn Stream>, bool)> {
     let server = &client.server;
     let stream =
@@ -113,7 +114,10 @@ async fn serve_http1(client: Arc<Client>, stream: Box<dyn Stream>) {
         let deadline = header_deadline.unwrap_or_else(|| Instant::now() + limits.idle_time);
         let byte = match timeout_at(deadline, wire.stream.read_u8()).await {
             Ok(Ok(byte)) if header_deadline.is_none_or(|deadline| Instant::now() < deadline) => byte,
-            _ => return drop(Box::pin(timeout(LINGER, wire.stream.shutdown())).await),
+            _ => {
+                let _ = Box::pin(timeout(LINGER, wire.stream.shutdown())).await;
+                return;
+            }
         };
         wire.unread = [&wire.unread[..], &[byte]].concat().into();
 
@@ -153,10 +157,13 @@ async fn serve_until_quiet(client: &Arc<Client>, wire: Wire) -> Option<Wire> {
             break true;
         }
 
-        match (client.is_busy(), silence.measure(client)) {
-            (false, silent) if silent >= PARK_AFTER => break false,
-            (true, silent) if silent >= client.stall_time() => return None,
-            _ => {}
+        let is_busy = client.is_busy();
+        let silent = silence.measure(client);
+        if !is_busy && silent >= PARK_AFTER {
+            break false;
+        }
+        if is_busy && silent >= client.stall_time() {
+            return None;
         }
     };
 
@@ -201,12 +208,13 @@ async fn serve_http2(client: Arc<Client>, stream: Box<dyn Stream>) {
 
         let silent = silence.measure(&client);
         let is_busy = client.is_busy();
-        if silent >= if is_busy { client.stall_time() } else { idle_time + LINGER } {
+        let silent_max = if is_busy { client.stall_time() } else { idle_time + LINGER };
+        if silent >= silent_max {
             return;
         }
 
-        if !is_closing && (server.retired.is_cancelled() || (!is_busy && (is_evicted || silent >= idle_time)))
-        {
+        let is_unneeded = !is_busy && (is_evicted || silent >= idle_time);
+        if !is_closing && (server.retired.is_cancelled() || is_unneeded) {
             is_closing = true;
             connection.as_mut().graceful_shutdown();
         }

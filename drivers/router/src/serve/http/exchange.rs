@@ -37,9 +37,10 @@ pub(super) async fn answer(busy: Busy, request: Request<Incoming>, others: usize
 
     let is_concurrent = !is_http1 && others > 0;
     let permit = if is_concurrent { client.permit.another() } else { None };
-    let mut response = match is_concurrent && permit.is_none() {
-        true => pages::error(Failure::TooManyRequests, ""),
-        false => route(client, permit.as_ref().unwrap_or(&client.permit), request, &mut record).await,
+    let mut response = if is_concurrent && permit.is_none() {
+        pages::error(Failure::TooManyRequests, "")
+    } else {
+        route(client, permit.as_ref().unwrap_or(&client.permit), request, &mut record).await
     };
 
     if let Some(record) = &mut record {
@@ -71,12 +72,14 @@ async fn route(
     }
     let Some(authority) = headers::authority(&head) else { return pages::error(Failure::BadHost, "") };
     let Some(host) = Host::parse(&authority) else { return pages::error(Failure::BadHost, "") };
+
     let table = client.server.table();
-    if let Some(answer) =
-        head.uri.path().strip_prefix(CHALLENGE_PATH).and_then(|token| table.challenges.get(token))
+    if let Some(token) = head.uri.path().strip_prefix(CHALLENGE_PATH)
+        && let Some(answer) = table.challenges.get(token)
     {
         return pages::challenge(answer);
     }
+
     let visitor = Visitor::of(client, &head.headers, &table.trusted_proxies);
     let is_allowed = client.app.is_none_or(|app| table.has_route_of(&host.name, app));
     let is_login = is_allowed && table.login_host.as_deref() == Some(&*host.name);
@@ -84,6 +87,7 @@ async fn route(
         if is_allowed && !is_login { table.route(&host.name, head.uri.path()).cloned() } else { None };
     let https_port = table.https_port;
     drop(table);
+
     let project = route.as_ref().and_then(|route| route.pool.as_ref()?.project);
     let needs_https = route.as_ref().map_or(is_login, |route| !route.allows_http);
     *record = route.map(|route| Record::new(client.clone(), visitor.text.clone(), route, &head));
@@ -93,12 +97,15 @@ async fn route(
         return turn_away(record.route.clone(), &visitor, &host.name, &head);
     }
 
+    if needs_https && visitor.scheme == Scheme::Http {
+        return match visitor.hop {
+            Hop::Direct => pages::redirect(&head, &host.name, https_port),
+            Hop::Proxy => pages::redirect(&head, &host.name, None),
+            Hop::ProxyWithoutScheme => pages::error(Failure::UnknownScheme, &host.name),
+        };
+    }
+
     let answered = match record {
-        _ if needs_https && visitor.scheme == Scheme::Http => match visitor.hop {
-            Hop::Direct => Ok(pages::redirect(&head, &host.name, https_port)),
-            Hop::Proxy => Ok(pages::redirect(&head, &host.name, None)),
-            Hop::ProxyWithoutScheme => Err(Failure::UnknownScheme),
-        },
         Some(record) => serve_site(client, &visitor, &authority, &host, head, body, record).await,
         None if is_login => {
             let visit = Visit { client, visitor: &visitor, host: &host, head: &head };
@@ -139,15 +146,18 @@ async fn serve_site(
         }
         record.revoked = Some(Box::pin(visit.credentials(&record.route).until_revoked()));
     }
+
     let credentials = headers::wants_websocket(&head).then(|| visit.credentials(&record.route));
     let upgrade = credentials
         .and_then(|credentials| Some(Upgrade { of_client: head.extensions.remove()?, credentials }));
+
     let sender = watch::visitor_of(visitor, &head);
     headers::prepare_request(&mut head, visitor, authority, host);
     if let Some(person) = person {
         staff::identify(&mut head.headers, &person)?;
         record.user = Some(person.user);
     }
+
     let mut body = RequestBody::new(body, client);
     body.buffer(client.server.settings.limits.idle_time).await?;
 
@@ -194,22 +204,23 @@ fn relay(
 
     let requested = upgrade.ok_or(Failure::BadResponse)?;
     headers::set_websocket(response.headers_mut());
-    tokio::spawn(websocket(client.clone(), requested, upgrade::on(&mut response), lease));
+    tokio::spawn(relay_websocket(client.clone(), requested, upgrade::on(&mut response), lease));
     Ok(response.map(|_| Content::Own(Full::default())))
 }
 
-async fn websocket(
+async fn relay_websocket(
     client: Arc<Client>,
     requested: Upgrade,
     of_backend: OnUpgrade,
     lease: Lease,
 ) -> io::Result<()> {
     let Upgrade { of_client, credentials } = requested;
-    let (near, far) = tokio::try_join!(of_client, of_backend).map_err(io::Error::other)?;
+    let (client_stream, backend_stream) =
+        tokio::try_join!(of_client, of_backend).map_err(io::Error::other)?;
     let idle_time = client.server.settings.limits.stream_idle_time;
-    let opened = Opened { lease, stream: Box::new(TokioIo::new(far)) };
+    let opened = Opened { lease, stream: Box::new(TokioIo::new(backend_stream)) };
     tokio::select! {
-        result = opened.relay(TokioIo::new(near), Some(idle_time)) => result,
+        result = opened.relay(TokioIo::new(client_stream), Some(idle_time)) => result,
         () = credentials.until_revoked() => Ok(()),
     }
 }

@@ -97,27 +97,18 @@ impl<'a> Forward<'a> {
         let mut failure = Failure::NoBackend;
         let mut held_since = None;
         while tried.len() < BACKENDS_TRIED_MAX && sent < BACKENDS_SENT_TO_MAX {
-            // Look the route up on each attempt, because the failure may be due to a new configuration.
-            let table = self.client.server.table();
-            let route = table.route(self.host, self.head.uri.path());
+            // Look the pool up on each attempt, because the failure may be due to a new configuration.
+            let Some(pool) = self.current_pool(record) else { break };
 
-            // Do not retry on a route with another access rule, because the request was authorized only under
-            // its first route.
-            let route = route.filter(|route| {
-                route.access == record.route.access
-                    && (route.access.is_none() || route.owner == record.route.owner)
-            });
-            let Some(pool) = route.and_then(|route| route.pool.clone()) else {
-                break;
-            };
-
-            drop(table);
             let sticky = pool.cookie.as_ref().and_then(|name| headers::cookie(&self.head.headers, name));
             let own = self.client.private.backend_in(&pool);
             let preferred = own.as_ref().map(|backend| &*backend.cookie).or(sticky);
             let Some(choice) = pool.choose(&tried, preferred) else {
-                if !pool.holds_requests || held_since.get_or_insert_with(Instant::now).elapsed() >= HOLD_TIME
-                {
+                if !pool.holds_requests {
+                    break;
+                }
+                let held = held_since.get_or_insert_with(Instant::now).elapsed();
+                if held >= HOLD_TIME {
                     break;
                 }
                 sleep(HOLD_POLL_INTERVAL).await;
@@ -159,6 +150,18 @@ impl<'a> Forward<'a> {
         Err(failure)
     }
 
+    /// The pool of the request's route in the current configuration.
+    fn current_pool(&self, record: &Record) -> Option<Arc<Pool>> {
+        let table = self.client.server.table();
+        let route = table.route(self.host, self.head.uri.path())?;
+
+        // Do not retry on a route with another access rule, because the request was authorized only under
+        // its first route.
+        let is_authorized = route.access == record.route.access
+            && (route.access.is_none() || route.owner == record.route.owner);
+        if is_authorized { route.pool.clone() } else { None }
+    }
+
     /// Whether the request may reuse an idle backend connection. The backend may close it just as the request is sent,
     /// so normally only a repeatable request may. A client that has logged in on a private connection takes that risk,
     /// as it would without the router, because a new connection would lack its login.
@@ -167,10 +170,13 @@ impl<'a> Forward<'a> {
     }
 
     async fn idle_connection(&self, pool: &Pool, backend: &Lease) -> Option<Connection> {
-        match self.is_private {
-            _ if !self.may_reuse_connection() => None,
-            true => self.client.private.take(backend).await,
-            false => backend.idle.take(pool.has_inner_tls).await,
+        if !self.may_reuse_connection() {
+            return None;
+        }
+        if self.is_private {
+            self.client.private.take(backend).await
+        } else {
+            backend.idle.take(pool.has_inner_tls).await
         }
     }
 
@@ -198,7 +204,8 @@ impl<'a> Forward<'a> {
 
         let sender = connect.await.map_err(|_| Failed::Undelivered)?;
         let mut connection = Connection { sender, has_tls: pool.has_inner_tls };
-        Ok((self.send(&mut connection).await?, connection))
+        let response = self.send(&mut connection).await?;
+        Ok((response, connection))
     }
 
     async fn send(&mut self, connection: &mut Connection) -> Result<Response<Incoming>, Failed> {
@@ -210,16 +217,16 @@ impl<'a> Forward<'a> {
 
         let mut response = pin!(connection.sender.try_send_request(request));
         let limits = &self.client.server.settings.limits;
-        let state = || self.upload.as_ref().map(|upload| upload.state()).unwrap_or_default();
+        let upload_state = || self.upload.as_ref().map(|upload| upload.state()).unwrap_or_default();
 
         // The time limits apply between pieces of the request's body, so an upload may take any time.
         let mut error = loop {
-            let before = state();
+            let before = upload_state();
             let patience = if before.is_in_progress { limits.idle_time } else { limits.response_time };
             match timeout(patience, &mut response).await {
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(error)) => break error,
-                Err(_) if state() != before => {}
+                Err(_) if upload_state() != before => {}
                 Err(_) if before.awaits_client => return Err(Failed::Finally(Failure::SlowBody)),
                 Err(_) => return Err(Failed::Finally(Failure::Timeout)),
             }
@@ -230,7 +237,7 @@ impl<'a> Forward<'a> {
                 self.body = Some(unsent.into_body());
                 Err(Failed::Undelivered)
             }
-            None if state().has_failed => Err(Failed::Finally(Failure::BadBody)),
+            None if upload_state().has_failed => Err(Failed::Finally(Failure::BadBody)),
             None => Err(Failed::Sent),
         }
     }

@@ -89,9 +89,8 @@ impl Busy {
 impl Drop for Busy {
     fn drop(&mut self) {
         self.note_progress();
-        if self.0.busy.fetch_sub(1, Relaxed) == 1
-            && let Some(entry) = self.0.recent.get()
-        {
+        let was_last = self.0.busy.fetch_sub(1, Relaxed) == 1;
+        if was_last && let Some(entry) = self.0.recent.get() {
             entry.note_use();
         }
     }
@@ -104,7 +103,8 @@ pub(super) fn spawn(server: &Arc<Server>, stream: Box<dyn Stream>, scheme: Schem
     let (Some(permit), Ok(address)) = (permit, ip.to_string().try_into()) else {
         return;
     };
-    if !permit.charge(app.and_then(|app| server.table().project_of_app(app))) {
+    let project = app.and_then(|app| server.table().project_of_app(app));
+    if !permit.charge(project) {
         return;
     }
 

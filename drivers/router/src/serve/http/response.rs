@@ -78,8 +78,10 @@ impl Record {
 impl Drop for Record {
     fn drop(&mut self) {
         let duration = self.started.elapsed();
-        let (status, latency) =
-            self.status.map_or((ABANDONED, duration), |(status, time)| (status.as_u16(), time));
+        let (status, latency) = match self.status {
+            Some((status, latency)) => (status.as_u16(), latency),
+            None => (ABANDONED, duration),
+        };
         if let Some(pool) = &self.route.pool {
             pool.count_request(status, latency);
         }

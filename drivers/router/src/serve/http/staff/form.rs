@@ -37,15 +37,18 @@ pub(super) enum Notice {
 /// Renders the login form. `query` is percent-encoded.
 pub(super) fn login(site: &str, query: &str, methods: &Methods, notice: Option<Notice>) -> Response<Content> {
     let mut html = format!("<p><strong>{}</strong> is for staff only.</p>\n", escape(site));
-    let enrols = matches!(notice, Some(Notice::Refused(Refusal::NoAuthenticator)));
+    let must_enrol = matches!(notice, Some(Notice::Refused(Refusal::NoAuthenticator)));
     let notice = notice.map(describe);
-    html.extend(notice.iter().map(|(_, text)| format!("<p role=\"alert\">{text}</p>\n")));
+    if let Some((_, text)) = &notice {
+        html += &format!("<p role=\"alert\">{text}</p>\n");
+    }
+
     let query = query.replace('&', "&amp;");
     let form = |fields: &str| format!("<form method=\"post\" action=\"/?{query}\">\n{fields}</form>\n");
 
     if methods.has_password {
         let code = match &methods.offered_secret {
-            Some(secret) if enrols => enrolment(secret) + CODE_FIELD,
+            Some(secret) if must_enrol => enrolment(secret) + CODE_FIELD,
             Some(_) => CODE_FIELD.to_owned(),
             None => String::new(),
         };

@@ -44,20 +44,25 @@ pub(in crate::serve::http) async fn answer(visit: Visit<'_>, body: Incoming) -> 
     match visit.head.uri.path() {
         "/" if visit.head.method == Method::POST => Attempt::new(visit, visit.query())?.submit(body).await,
         "/" => Attempt::new(visit, visit.query())?.resume().await,
-        CALLBACK_PATH => {
-            let stored = visit.cookie(OIDC_COOKIE).unwrap_or_default();
-            let attempt = Attempt::new(visit, &stored)?;
-            let request = Request::FinishOidc {
-                redirect_uri: visit.login_url(CALLBACK_PATH)?,
-                query: visit.query().to_owned(),
-                pending: field(&stored, "pending"),
-                client: visit.visitor.address.unwrap_or(visit.client.ip),
-            };
-            Ok(with_cookie(attempt.log_in(request).await?, OIDC_COOKIE, ""))
-        }
+        CALLBACK_PATH => finish_oidc(visit).await,
         LOGOUT_PATH => Ok(with_pass(form::logged_out(), LOGIN_COOKIE, "")),
         _ => Err(Failure::NoRoute),
     }
+}
+
+/// Completes a login when the provider has sent the browser back.
+async fn finish_oidc(visit: Visit<'_>) -> Answer {
+    let stored = visit.cookie(OIDC_COOKIE).unwrap_or_default();
+    let attempt = Attempt::new(visit, &stored)?;
+    let request = Request::FinishOidc {
+        redirect_uri: visit.login_url(CALLBACK_PATH)?,
+        query: visit.query().to_owned(),
+        pending: field(&stored, "pending"),
+        client: visit.visitor.address.unwrap_or(visit.client.ip),
+    };
+
+    let response = attempt.log_in(request).await?;
+    Ok(with_cookie(response, OIDC_COOKIE, ""))
 }
 
 async fn read_form(mut body: Incoming) -> Option<String> {
@@ -120,8 +125,8 @@ impl<'a> Attempt<'a> {
         let user = field(&form, "user").trim().to_owned();
         let password = field(&form, "password");
         let code = LoginCode { code: field(&form, "code"), new_secret: field(&form, "secret") };
-        self.log_in(Request::Password { user, password, code, client: visitor.address.unwrap_or(client.ip) })
-            .await
+        let address = visitor.address.unwrap_or(client.ip);
+        self.log_in(Request::Password { user, password, code, client: address }).await
     }
 
     async fn start_oidc(&self, provider: String) -> Answer {
@@ -133,6 +138,7 @@ impl<'a> Attempt<'a> {
         let pending = encode(&[("pending", redirect.pending.as_str())]);
         let mut stored = format!("{}&{pending}", self.query(&self.target));
         if stored.len() > COOKIE_BYTES_MAX {
+            // The target does not fit in a cookie, so the login will end at the site's start page.
             stored = format!("{}&{pending}", self.query(&self.route.path));
         }
 
@@ -168,9 +174,8 @@ impl<'a> Attempt<'a> {
         let ticket =
             self.visit.client.server.sessions.sign(&login, audience, Some(TICKET_LIFETIME_S)).await?;
         let query = encode(&[("ticket", ticket.text.as_str()), ("to", self.target.as_str())]);
-        Ok(pages::see_other(
-            self.visit.url(&self.route.host, &format!("{}{LOGIN_PATH}?{query}", self.route.path)),
-        ))
+        let target = format!("{}{LOGIN_PATH}?{query}", self.route.path);
+        Ok(pages::see_other(self.visit.url(&self.route.host, &target)))
     }
 
     async fn form(&self, notice: Option<Notice>) -> Answer {

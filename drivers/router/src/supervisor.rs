@@ -104,7 +104,10 @@ impl Router {
         if let Err(error) = process::bound_logs(&self.config.run) {
             tracing::debug!(%error, "cannot rotate the router's own log");
         }
-        status.problems.extend(state.failed_upgrade.as_ref().map(|failed| failed.reason.clone()));
+
+        if let Some(failed) = &state.failed_upgrade {
+            status.problems.push(failed.reason.clone());
+        }
         if status.problems.is_empty() { Ok(()) } else { Err(io::Error::other(status.problems.join("; "))) }
     }
 
@@ -128,7 +131,7 @@ impl Router {
             return Ok(T::default());
         }
         let reply = async { control::receive(&mut control::request(&self.config.run, line).await?).await };
-        timeout(PROBE_INTERVAL * 2, reply).await.map_err(|_| self.silent())?
+        timeout(PROBE_INTERVAL * 2, reply).await.map_err(|_| self.no_answer_error())?
     }
 
     fn pid_file(&self) -> PathBuf {
@@ -139,7 +142,7 @@ impl Router {
         Supervised::at(self.pid_file())
     }
 
-    fn silent(&self) -> io::Error {
+    fn no_answer_error(&self) -> io::Error {
         let text = format!("the router does not answer; its log is {}", self.process().log().display());
         io::Error::new(io::ErrorKind::TimedOut, text)
     }
@@ -162,7 +165,7 @@ impl Router {
             } else if let Some(status) = status {
                 return Ok(self.upgrade_if_outdated(pid, state).await?.unwrap_or(status));
             } else if router.pid().is_some() {
-                return Err(self.silent());
+                return Err(self.no_answer_error());
             }
         }
 
@@ -173,7 +176,8 @@ impl Router {
     /// Returns the new process's status. If it does not start, the old process continues.
     async fn upgrade_if_outdated(&self, old: Pid, state: &mut State) -> io::Result<Option<Status>> {
         let file = self.pid_file();
-        if !std::mem::take(&mut state.must_be_replaced) && process::runs(&file, &self.command()?) {
+        let must_be_replaced = std::mem::take(&mut state.must_be_replaced);
+        if !must_be_replaced && process::runs(&file, &self.command()?) {
             state.failed_upgrade = None;
             return Ok(None);
         }
@@ -232,11 +236,11 @@ impl Router {
             control::send(&mut stream, routing).await?;
             control::receive(&mut stream).await
         };
-        timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| self.silent())?
+        timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| self.no_answer_error())?
     }
 
     async fn stop(&self) -> io::Result<()> {
-        end(&self.pid_file()).await?;
+        kill_and_forget(&self.pid_file()).await?;
         ignore_missing(fs::remove_file(control::socket(&self.config.run)))
     }
 
@@ -248,15 +252,16 @@ impl Router {
                 continue;
             }
             let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
-            if all || age > self.limits.drain_time + START_TIMEOUT || process::find(&entry.path()).is_none() {
-                end(&entry.path()).await?;
+            let is_overdue = age > self.limits.drain_time + START_TIMEOUT;
+            if all || is_overdue || process::find(&entry.path()).is_none() {
+                kill_and_forget(&entry.path()).await?;
             }
         }
         Ok(())
     }
 }
 
-async fn end(pid_file: &Path) -> io::Result<()> {
+async fn kill_and_forget(pid_file: &Path) -> io::Result<()> {
     process::kill(pid_file).await?;
     ignore_missing(fs::remove_file(pid_file))
 }

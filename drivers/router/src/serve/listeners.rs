@@ -21,6 +21,7 @@ use super::{
     ACCEPT_RETRY_DELAY, Server,
     http::{self, Origin, Scheme},
     sockets::namespace_id,
+    table::Table,
     tcp,
 };
 
@@ -35,7 +36,10 @@ pub(super) struct Endpoint {
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "port {} of {}", self.address.port(), self.address.ip())?;
-        self.namespace.iter().try_for_each(|name| write!(f, " in the namespace {name}"))
+        if let Some(name) = &self.namespace {
+            write!(f, " in the namespace {name}")?;
+        }
+        Ok(())
     }
 }
 
@@ -89,20 +93,7 @@ impl Listeners {
     /// Closes the sockets that are no longer configured, and binds the missing ones.
     pub async fn reconcile(&mut self, server: &Arc<Server>) {
         let table = server.table();
-        let is_retired = server.retired.is_cancelled();
-        let mut ids = BTreeMap::new();
-        let mut wanted = BTreeMap::new();
-        if !is_retired {
-            for endpoint in table.services.keys() {
-                let Some(namespace) = endpoint.namespace.as_deref() else {
-                    wanted.insert(endpoint, None);
-                    continue;
-                };
-                if let Some(id) = *ids.entry(namespace).or_insert_with(|| namespace_id(namespace)) {
-                    wanted.insert(endpoint, Some(id));
-                }
-            }
-        }
+        let wanted = if server.retired.is_cancelled() { BTreeMap::new() } else { wanted_endpoints(&table) };
 
         let is_stale = |(endpoint, listener): &(&Endpoint, &Listener)| {
             wanted.get(endpoint) != Some(&listener.bound.namespace_id)
@@ -145,6 +136,24 @@ impl Listeners {
             }
         }
     }
+}
+
+/// The configured endpoints, each with the current id of its namespace. Omits those whose namespace does not exist.
+fn wanted_endpoints(table: &Table) -> BTreeMap<&Endpoint, Option<u64>> {
+    let mut ids = BTreeMap::new();
+    let mut wanted = BTreeMap::new();
+    for endpoint in table.services.keys() {
+        let Some(namespace) = endpoint.namespace.as_deref() else {
+            wanted.insert(endpoint, None);
+            continue;
+        };
+
+        let id = *ids.entry(namespace).or_insert_with(|| namespace_id(namespace));
+        if id.is_some() {
+            wanted.insert(endpoint, id);
+        }
+    }
+    wanted
 }
 
 fn describe(endpoint: &Endpoint, error: &io::Error) -> String {

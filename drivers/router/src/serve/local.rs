@@ -45,33 +45,20 @@ pub(super) async fn accept(server: &Arc<Server>, listener: UnixListener) {
 async fn serve(server: Arc<Server>, mut stream: UnixStream) -> io::Result<()> {
     let counted = server.connections.token();
     let line = gateway::read_request(&mut stream).await?;
+    if line == TUNNEL {
+        reply(&mut stream, &Ok(())).await?;
+        return tunnel::serve(&server, stream).await.map_err(io::Error::other);
+    }
+
     match line.split_once(' ').unwrap_or((&line, "")) {
         ("pool", name) => relay(stream, tcp::open_pool(&server, name, tcp::BACKEND_WAIT).await).await,
         ("backend", id) => relay(stream, tcp::open_local(&server, id).await).await,
-        _ if line == TUNNEL => {
-            reply(&mut stream, &Ok(())).await?;
-            tunnel::serve(&server, stream).await.map_err(io::Error::other)
-        }
-        (scheme @ ("http" | "https"), origin) => {
-            let scheme = if scheme == "http" { Scheme::Http } else { Scheme::Https };
-            let (address, app) =
-                origin.split_once(' ').map_or((origin, None), |(address, app)| (address, Some(app)));
-            let address = address.parse::<IpAddr>().map_err(io::Error::other)?.to_canonical();
-            let app = app.map(|app| app.parse().map(ResourceId)).transpose().map_err(io::Error::other)?;
-            http::spawn(&server, Box::new(stream), scheme, Origin { address, app });
-            Ok(())
-        }
+        ("http", origin) => serve_http(&server, stream, Scheme::Http, origin),
+        ("https", origin) => serve_http(&server, stream, Scheme::Https, origin),
         ("status", "") => control::send(&mut stream, &server.status().await?).await,
         ("stats", "") => control::send(&mut stream, &server.stats()).await,
         ("traffic", "") => control::send(&mut stream, &server.traffic()).await,
-        ("configure", "") => {
-            let result = server.configure(control::read_message(&mut stream).await?).await;
-            let mut status = server.status().await?;
-            status
-                .problems
-                .extend(result.err().map(|error| format!("the router rejects its configuration: {error}")));
-            control::send(&mut stream, &status).await
-        }
+        ("configure", "") => configure(&server, stream).await,
         ("watch", "") => {
             drop(counted);
             handover::publish(&server, stream).await
@@ -79,6 +66,31 @@ async fn serve(server: Arc<Server>, mut stream: UnixStream) -> io::Result<()> {
         ("takeover", "") => handover::hand_over(&server, stream).await,
         _ => reply(&mut stream, &Err(io::Error::other(format!("unknown request {line:?}")))).await,
     }
+}
+
+/// Serves HTTP for the client in `origin`: its address, optionally followed by the id of the calling application.
+fn serve_http(server: &Arc<Server>, stream: UnixStream, scheme: Scheme, origin: &str) -> io::Result<()> {
+    let (address, app) = match origin.split_once(' ') {
+        Some((address, app)) => (address, Some(app)),
+        None => (origin, None),
+    };
+    let address = address.parse::<IpAddr>().map_err(io::Error::other)?.to_canonical();
+    let app = app.map(|app| app.parse().map(ResourceId)).transpose().map_err(io::Error::other)?;
+
+    http::spawn(server, Box::new(stream), scheme, Origin { address, app });
+    Ok(())
+}
+
+/// Reads and applies a configuration, and replies with the resulting status.
+async fn configure(server: &Arc<Server>, mut stream: UnixStream) -> io::Result<()> {
+    let json = control::read_message(&mut stream).await?;
+    let configured = server.configure(json).await;
+
+    let mut status = server.status().await?;
+    if let Err(error) = configured {
+        status.problems.push(format!("the router rejects its configuration: {error}"));
+    }
+    control::send(&mut stream, &status).await
 }
 
 async fn relay(mut stream: UnixStream, opened: io::Result<tcp::Opened>) -> io::Result<()> {

@@ -106,13 +106,7 @@ impl Pool {
     /// Chooses among the backends that have not been tried. Prefers a healthy one, then one that does not migrate,
     /// then the sticky cookie's, then the least busy.
     pub fn choose(&self, tried: &[Arc<Backend>], sticky: Option<&str>) -> Option<Choice> {
-        let turn = {
-            let mut usage = lock(&self.usage);
-            usage.is_used = true;
-            usage.turn = usage.turn.wrapping_add(1);
-            usage.turn
-        };
-
+        let turn = self.next_turn();
         let candidates = || {
             let serving =
                 self.members.iter().filter(|member| !member.is_draining).map(|member| &member.backend);
@@ -122,6 +116,8 @@ impl Pool {
         let is_usable = |backend: &&Arc<Backend>| backend.health() != Health::Unhealthy;
         let usable = candidates().filter(is_usable).count();
         let eligible = || candidates().filter(|backend| usable == 0 || is_usable(backend));
+
+        // Start at another backend in each turn, because `min_by_key` returns the first of equal ones.
         let first = turn.checked_rem(eligible().count()).unwrap_or(0);
         let rotated = eligible().skip(first).chain(eligible().take(first));
         let load = |backend: &Backend| if self.is_round_robin { 0 } else { backend.active() };
@@ -136,6 +132,14 @@ impl Pool {
         Some(Choice { lease: backend.lease(), connect_timeout })
     }
 
+    /// Marks the pool as used, and advances its round-robin counter.
+    fn next_turn(&self) -> usize {
+        let mut usage = lock(&self.usage);
+        usage.is_used = true;
+        usage.turn = usage.turn.wrapping_add(1);
+        usage.turn
+    }
+
     pub fn has_usable_backend(&self) -> bool {
         self.members.iter().any(|member| !member.is_draining && member.backend.health() != Health::Unhealthy)
     }
@@ -143,8 +147,12 @@ impl Pool {
     pub fn count_request(&self, status: u16, latency: Duration) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         let stats = &mut lock(&self.usage).stats;
-        stats.requests[usize::from(status / 100).clamp(1, 5) - 1] += 1;
-        stats.latency[LATENCY_BOUNDS_MS.partition_point(|bound| bound * 1000 < micros)] += 1;
+
+        // The status classes 1xx to 5xx have the indexes 0 to 4.
+        let class = usize::from(status / 100).clamp(1, 5) - 1;
+        let bucket = LATENCY_BOUNDS_MS.partition_point(|bound| bound * 1000 < micros);
+        stats.requests[class] += 1;
+        stats.latency[bucket] += 1;
         stats.latency_sum_us += micros;
     }
 

@@ -46,7 +46,8 @@ pub(super) fn spawn(
     address: IpAddr,
 ) {
     let Some(permit) = server.clients.admit(address, &server.table().trusted_proxies) else { return };
-    if !permit.charge(server.table().pools.get(&pool).and_then(|pool| pool.project)) {
+    let project = server.table().pools.get(&pool).and_then(|pool| pool.project);
+    if !permit.charge(project) {
         return;
     }
 
@@ -105,7 +106,9 @@ pub(super) async fn open_local(server: &Server, id: &str) -> io::Result<Opened> 
     let _ = timeout(CONFIGURATION_WAIT, tables.wait_for(|table| table.local.contains_key(id))).await;
     let lease = server.table().local.get(id).map(|backend| backend.lease());
     let lease = lease.ok_or_else(|| io::Error::other(format!("there is no backend {id} on this server")))?;
-    Ok(Opened { stream: lease.connect(&server.sockets, LAST_CONNECT_TIMEOUT).await?, lease })
+
+    let stream = lease.connect(&server.sockets, LAST_CONNECT_TIMEOUT).await?;
+    Ok(Opened { lease, stream })
 }
 
 impl Opened {
@@ -136,13 +139,14 @@ impl Opened {
     }
 }
 
+/// Returns when no bytes have moved for `idle_time`, which is checked in steps. Never returns without an `idle_time`.
 async fn until_idle(has_moved: &AtomicBool, idle_time: Option<Duration>) {
     const STEPS: u32 = 4;
     let Some(idle_time) = idle_time else { return std::future::pending().await };
-    let mut quiet = 0;
-    while quiet < STEPS {
+    let mut idle_steps = 0;
+    while idle_steps < STEPS {
         sleep(idle_time / STEPS).await;
-        quiet = if has_moved.swap(false, Relaxed) { 0 } else { quiet + 1 };
+        idle_steps = if has_moved.swap(false, Relaxed) { 0 } else { idle_steps + 1 };
     }
 }
 

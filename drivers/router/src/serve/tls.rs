@@ -60,7 +60,12 @@ impl Certificates {
         let Some(host) = host.map(|host| host.trim_end_matches('.')) else {
             return self.for_addresses.as_ref();
         };
-        self.by_host.get(host).or_else(|| self.by_host.get(&format!("*.{}", host.split_once('.')?.1)))
+        if let Some(exact) = self.by_host.get(host) {
+            return Some(exact);
+        }
+
+        let (_, domain) = host.split_once('.')?;
+        self.by_host.get(&format!("*.{domain}"))
     }
 }
 
@@ -87,6 +92,7 @@ pub(super) fn acceptor(table: watch::Receiver<Arc<Table>>) -> io::Result<TlsAcce
     let own = rcgen::generate_simple_self_signed(["unknown-host.invalid".to_owned()]);
     let own = own.map_err(io::Error::other)?;
     let fallback = Arc::new(certificate::load(&own.cert.pem(), &own.signing_key.serialize_pem())?);
+
     let mut config = ServerConfig::builder_with_provider(Arc::new(scp_host::crypto_provider()))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?

@@ -74,7 +74,9 @@ impl Peer {
         let identity = settings.identity.clone();
         let gate_port = settings.gate_port;
         let dialer = Dialer { place, identity, gate_port, is_unreachable: is_unreachable.clone() };
-        Self { place, link, is_unreachable, _task: AbortOnDropHandle::new(tokio::spawn(dialer.run(publish))) }
+
+        let task = tokio::spawn(dialer.run(publish));
+        Self { place, link, is_unreachable, _task: AbortOnDropHandle::new(task) }
     }
 
     pub fn is_unreachable(&self) -> bool {
@@ -115,6 +117,7 @@ impl Peer {
 impl Dialer {
     async fn run(self, publish: watch::Sender<Option<Link>>) {
         loop {
+            // The delay counts from the start of an attempt, so a link that has lasted is redialled immediately.
             let pause = sleep(REDIAL_DELAY);
             match timeout(DIAL_TIMEOUT, self.dial()).await.unwrap_or_else(|late| Err(late.into())) {
                 Ok(link) => {
@@ -124,7 +127,8 @@ impl Dialer {
                     publish.send_replace(None);
                 }
                 Err(error) => {
-                    if !self.is_unreachable.swap(true, Relaxed) {
+                    let was_unreachable = self.is_unreachable.swap(true, Relaxed);
+                    if !was_unreachable {
                         tracing::info!(node = %self.place.node, %error, "cannot reach another node's router");
                     }
                 }

@@ -43,26 +43,49 @@ pub(super) struct Watch {
 
 /// Identifies a request's sender. Behind a proxy that is not trusted, only the headers tell visitors apart.
 pub(super) fn visitor_of(visitor: &Visitor, head: &Parts) -> u32 {
-    let header = |name| head.headers.get(name).map_or(&[][..], |value| value.as_bytes());
-    Request::visitor(&[visitor.text.as_bytes(), header(header::USER_AGENT), header(FORWARDED_FOR)])
+    let user_agent = header_bytes(head, header::USER_AGENT);
+    let forwarded_for = header_bytes(head, FORWARDED_FOR);
+    Request::visitor(&[visitor.text.as_bytes(), user_agent, forwarded_for])
+}
+
+/// A header's value; empty if it is missing.
+fn header_bytes(head: &Parts, name: HeaderName) -> &[u8] {
+    head.headers.get(name).map_or(&[][..], |value| value.as_bytes())
 }
 
 /// Whether a request has nothing by which the application could know its sender.
 fn is_anonymous(head: &Parts) -> bool {
-    let is_routers = |cookie: &[u8]| cookie.trim_ascii().starts_with(STICKY_COOKIE_PREFIX.as_bytes());
+    let is_sticky_cookie = |cookie: &[u8]| cookie.trim_ascii().starts_with(STICKY_COOKIE_PREFIX.as_bytes());
     let cookies = head.headers.get(header::COOKIE);
     !head.headers.contains_key(header::AUTHORIZATION)
-        && cookies.is_none_or(|line| line.as_bytes().split(|byte| *byte == b';').all(is_routers))
+        && cookies.is_none_or(|line| line.as_bytes().split(|byte| *byte == b';').all(is_sticky_cookie))
 }
 
 /// Browsers send `Sec-Fetch-Mode` only over HTTPS. Many scripts also set `X-Requested-With`.
 fn purpose_of(head: &Parts) -> Purpose {
-    let header = |name: HeaderName| head.headers.get(name).map_or(&[][..], |value| value.as_bytes());
-    match header(FETCH_MODE) {
-        _ if header(header::ACCEPT).starts_with(b"text/event-stream") => Purpose::Stream,
+    if header_bytes(head, header::ACCEPT).starts_with(b"text/event-stream") {
+        return Purpose::Stream;
+    }
+
+    match header_bytes(head, FETCH_MODE) {
         b"navigate" => Purpose::Navigation,
-        b"" if header(REQUESTED_WITH) != b"XMLHttpRequest" => Purpose::Unknown,
+        b"" if header_bytes(head, REQUESTED_WITH) != b"XMLHttpRequest" => Purpose::Unknown,
         _ => Purpose::Background,
+    }
+}
+
+/// Classifies the outcome of a request. Returns `None` for a failure that says nothing about the service.
+fn answer_of(result: &Result<Forwarded, Failure>) -> Option<Answer> {
+    match result {
+        Ok(Forwarded { response, .. }) => {
+            let is_blank = response.status() == StatusCode::OK && response.body().is_end_stream();
+            Some(if is_blank { Answer::Blank } else { Answer::Status(response.status().as_u16()) })
+        }
+        Err(Failure::NoBackend | Failure::Unreachable) => Some(Answer::Unreachable),
+        Err(Failure::BadResponse) => Some(Answer::Status(StatusCode::BAD_GATEWAY.as_u16())),
+        Err(Failure::Timeout) => Some(Answer::Status(StatusCode::GATEWAY_TIMEOUT.as_u16())),
+        Err(Failure::Overloaded) => Some(Answer::Status(StatusCode::SERVICE_UNAVAILABLE.as_u16())),
+        Err(_) => None,
     }
 }
 
@@ -101,22 +124,10 @@ impl Watch {
             return;
         }
 
-        let answer = match result {
-            Ok(Forwarded { response, .. }) => {
-                let is_blank = response.status() == StatusCode::OK && response.body().is_end_stream();
-                Some(if is_blank { Answer::Blank } else { Answer::Status(response.status().as_u16()) })
-            }
-            Err(Failure::NoBackend | Failure::Unreachable) => Some(Answer::Unreachable),
-            Err(Failure::BadResponse) => Some(Answer::Status(StatusCode::BAD_GATEWAY.as_u16())),
-            Err(Failure::Timeout) => Some(Answer::Status(StatusCode::GATEWAY_TIMEOUT.as_u16())),
-            Err(Failure::Overloaded) => Some(Answer::Status(StatusCode::SERVICE_UNAVAILABLE.as_u16())),
-            Err(_) => None,
-        };
-
         // A late success shows that the page is only slow. A late failure has been counted already.
         let is_success =
             result.as_ref().is_ok_and(|forwarded| !forwarded.response.status().is_server_error());
-        if let Some(answer) = answer
+        if let Some(answer) = answer_of(result)
             && (is_success || !self.is_recorded)
         {
             self.record(answer);
@@ -168,8 +179,10 @@ impl Watch {
     }
 
     fn record(&mut self, answer: Answer) {
-        let pool = self.route.pool.as_ref();
-        self.is_recorded = pool.is_none_or(|pool| pool.record(self.request(pool), answer, self.started));
+        self.is_recorded = match &self.route.pool {
+            Some(pool) => pool.record(self.request(pool), answer, self.started),
+            None => true,
+        };
     }
 
     fn target(&self) -> &str {

@@ -102,7 +102,8 @@ impl Credentials {
             return Err(Failure::LoginRequired);
         }
 
-        Ok(Some(for_site(&login, access).ok_or(Failure::LoginRequired)?.person))
+        let admitted = for_site(&login, access).ok_or(Failure::LoginRequired)?;
+        Ok(Some(admitted.person))
     }
 
     /// Returns when the site no longer admits the request.
@@ -178,7 +179,8 @@ fn overflow_cookie(name: &str) -> String {
 /// Stores a pass in the cookie `name` and its overflow cookie. An empty pass ends the session.
 fn with_pass(response: Response<Content>, name: &str, pass: &str) -> Response<Content> {
     let (start, rest) = pass.split_at_checked(COOKIE_BYTES_MAX).unwrap_or((pass, ""));
-    with_cookie(with_cookie(response, name, start), &overflow_cookie(name), rest)
+    let response = with_cookie(response, name, start);
+    with_cookie(response, &overflow_cookie(name), rest)
 }
 
 impl Visit<'_> {
@@ -218,9 +220,11 @@ impl Visit<'_> {
             None => random_text()?,
         };
         let target = self.head.uri.path_and_query().map_or("/", |path| path.as_str());
-        let query =
-            encode(&[("host", &*self.host.name), ("to", target), ("state", state_of(&cookie).as_str())]);
-        Ok(with_cookie(pages::see_other(self.login_url(&format!("/?{query}"))?), STATE_COOKIE, &cookie))
+        let state = state_of(&cookie);
+        let query = encode(&[("host", &*self.host.name), ("to", target), ("state", state.as_str())]);
+
+        let response = pages::see_other(self.login_url(&format!("/?{query}"))?);
+        Ok(with_cookie(response, STATE_COOKIE, &cookie))
     }
 
     async fn redeem_ticket(&self, route: &Route, access: &AccessRule) -> Result<Response<Content>, Failure> {
@@ -301,8 +305,10 @@ pub(super) fn identify(headers: &mut HeaderMap, person: &Person) -> Result<(), F
     let groups = person.groups.iter().map(String::as_str).collect::<Vec<_>>().join("|");
     let full_name = person.full_name.replace(char::is_control, " ");
     let id = HEXLOWER.encode(&Sha256::digest(person.account())[..USER_ID_BYTES]);
-    for (name, text) in USER_HEADERS.into_iter().zip([&person.user, &id, &full_name, &person.email, &groups])
-    {
+
+    // The values are in the order of `USER_HEADERS`.
+    let values = [&person.user, &id, &full_name, &person.email, &groups];
+    for (name, text) in USER_HEADERS.into_iter().zip(values) {
         let value = HeaderValue::from_bytes(text.as_bytes()).map_err(|_| Failure::LoginUnavailable)?;
         headers.insert(name, value);
     }

@@ -128,6 +128,8 @@ impl Sessions {
     pub(super) fn remember(&self, pass: Pass, login: Arc<Login>) {
         let mut cache = lock(&self.cache);
         let now = Instant::now();
+
+        // Drop invalid sessions only when the map would have to grow, so that most calls need no scan.
         if cache.len() >= cache.capacity().min(CACHED_MAX) {
             cache.retain(|_, cached| cached.is_valid());
         }

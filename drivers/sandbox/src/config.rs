@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 use crate::{Bind, Custom, IDS, Sandbox, USER, root::PIECES, seccomp};
 
 /// The script that runs as a sandbox's PID 1, and only reaps orphans.
-const FIRST: &str = "while [ -x /bin/sleep ]; do sleep 3600 & wait; done";
+const FIRST_PROCESS_SCRIPT: &str = "while [ -x /bin/sleep ]; do sleep 3600 & wait; done";
 const PROCESSES_MAX: u64 = 2_000;
 const FILES_MAX: u64 = 16_384;
 /// The period, in microseconds, over which a CPU share is measured.
-const PERIOD: u64 = 100_000;
-const HIDDEN: [&str; 11] = [
+const CPU_PERIOD_US: u64 = 100_000;
+const HIDDEN_IN_PROC: [&str; 11] = [
     "acpi",
     "kcore",
     "keys",
@@ -30,7 +30,7 @@ const HIDDEN: [&str; 11] = [
     "cmdline",
     "scsi",
 ];
-const FIXED: [&str; 4] = ["bus", "fs", "irq", "sys"];
+const READ_ONLY_IN_PROC: [&str; 4] = ["bus", "fs", "irq", "sys"];
 
 fn mount(to: &str, kind: &str, from: &str, options: &[&str]) -> Value {
     json!({ "destination": to, "type": kind, "source": from, "options": options })
@@ -72,7 +72,7 @@ fn kernel_mounts(memory_mib: u64) -> Vec<Value> {
     ]
 }
 
-fn bind(from: &Path, to: &str) -> Vec<Value> {
+fn read_only_mounts(from: &Path, to: &str) -> Vec<Value> {
     let mut mounts = vec![mount(to, "bind", &from.to_string_lossy(), &READ_ONLY)];
     if to == "/usr" {
         // Hide `/usr/local`: what the administrator put there is not for tenants.
@@ -99,12 +99,12 @@ fn mounts(sandbox: &Sandbox) -> Vec<Value> {
         mount("/run", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", "size=16m"]),
         mount("/data", "bind", &sandbox.data.to_string_lossy(), &data_options),
     ]);
-    mounts.extend(bind(&tree.join("usr"), "/usr"));
+    mounts.extend(read_only_mounts(&tree.join("usr"), "/usr"));
 
     for piece in PIECES {
         let from = tree.join("etc").join(piece);
         if from.exists() {
-            mounts.extend(bind(&from, &format!("/etc/{piece}")));
+            mounts.extend(read_only_mounts(&from, &format!("/etc/{piece}")));
         }
     }
 
@@ -113,12 +113,10 @@ fn mounts(sandbox: &Sandbox) -> Vec<Value> {
 
 /// Returns a sandbox's cgroup path. With only cgroup v2 it is directly below the root, because the group of
 /// `scpd` has its own processes and so cannot have children with controllers.
-fn group(name: &str) -> String {
-    let has_controllers = std::fs::read_to_string("/sys/fs/cgroup/cgroup.controllers");
-    match has_controllers.is_ok_and(|text| !text.trim().is_empty()) {
-        true => format!("/scp-sandboxes/{name}"),
-        false => format!("scp-sandboxes/{name}"),
-    }
+fn cgroup_path(name: &str) -> String {
+    let controllers = std::fs::read_to_string("/sys/fs/cgroup/cgroup.controllers");
+    let is_only_v2 = controllers.is_ok_and(|text| !text.trim().is_empty());
+    if is_only_v2 { format!("/scp-sandboxes/{name}") } else { format!("scp-sandboxes/{name}") }
 }
 
 fn files_max() -> u64 {
@@ -130,7 +128,7 @@ pub(crate) fn resources(memory_mib: u64, vcpus: u64) -> Value {
     json!({
         "devices": [{ "allow": false, "access": "rwm" }],
         "memory": { "limit": memory_mib << 20 },
-        "cpu": { "quota": vcpus * PERIOD, "period": PERIOD },
+        "cpu": { "quota": vcpus * CPU_PERIOD_US, "period": CPU_PERIOD_US },
         "pids": { "limit": PROCESSES_MAX },
     })
 }
@@ -149,24 +147,25 @@ pub(crate) fn limit_swap_and_io(first: Pid, resources: &Value) {
     if let Some(group) = ControlGroup::of(first, "blkio")
         && let Some(quota) = resources["cpu"]["quota"].as_u64()
     {
-        group.set_io_weight(100 * quota / PERIOD);
+        group.set_io_weight(100 * quota / CPU_PERIOD_US);
     }
 }
 
 pub(crate) fn config(sandbox: &Sandbox, root: &Path, binds: &[Bind], writable: &[Bind]) -> io::Result<Value> {
     let Sandbox { ref name, first_id, memory_mib, vcpus, .. } = *sandbox;
     let mut mounts = mounts(sandbox);
-    mounts.extend(binds.iter().flat_map(|bound| bind(&bound.from, &bound.to)));
-    mounts.extend(
-        writable.iter().map(|bound| mount(&bound.to, "bind", &bound.from.to_string_lossy(), &WRITABLE)),
-    );
+    mounts.extend(binds.iter().flat_map(|bound| read_only_mounts(&bound.from, &bound.to)));
+    for bound in writable {
+        mounts.push(mount(&bound.to, "bind", &bound.from.to_string_lossy(), &WRITABLE));
+    }
+
     common(&Common { name, first_id, memory_mib, vcpus }, root, &mounts)
 }
 
 pub(crate) fn custom(sandbox: &Custom) -> io::Result<Value> {
     let Custom { ref name, first_id, memory_mib, vcpus, .. } = *sandbox;
     let mut mounts = kernel_mounts(memory_mib);
-    mounts.extend(sandbox.binds.iter().flat_map(|bound| bind(&bound.from, &bound.to)));
+    mounts.extend(sandbox.binds.iter().flat_map(|bound| read_only_mounts(&bound.from, &bound.to)));
     let mut config = common(&Common { name, first_id, memory_mib, vcpus }, &sandbox.root, &mounts)?;
     config["root"]["readonly"] = false.into();
     config["hostname"] = json!(sandbox.hostname);
@@ -191,7 +190,7 @@ fn common(sandbox: &Common, root: &Path, mounts: &[Value]) -> io::Result<Value> 
         "process": {
             "terminal": false,
             "user": { "uid": USER, "gid": USER },
-            "args": ["/bin/sh", "-c", FIRST],
+            "args": ["/bin/sh", "-c", FIRST_PROCESS_SCRIPT],
             "env": ["PATH=/usr/bin:/usr/sbin", "HOME=/data", "LANG=C.UTF-8", "TZ=Etc/UTC"],
             "cwd": "/",
             "noNewPrivileges": true,
@@ -203,10 +202,10 @@ fn common(sandbox: &Common, root: &Path, mounts: &[Value]) -> io::Result<Value> 
             "namespaces": namespaces.map(|kind| json!({ "type": kind })),
             "uidMappings": map,
             "gidMappings": map,
-            "cgroupsPath": group(sandbox.name),
+            "cgroupsPath": cgroup_path(sandbox.name),
             "resources": resources(sandbox.memory_mib, sandbox.vcpus),
-            "maskedPaths": HIDDEN.map(|path| format!("/proc/{path}")),
-            "readonlyPaths": FIXED.map(|path| format!("/proc/{path}")),
+            "maskedPaths": HIDDEN_IN_PROC.map(|path| format!("/proc/{path}")),
+            "readonlyPaths": READ_ONLY_IN_PROC.map(|path| format!("/proc/{path}")),
             "seccomp": seccomp::filter()?,
         },
     }))

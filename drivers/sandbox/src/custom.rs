@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs, io, os::fd::OwnedFd, path::PathBuf, process
 use rustix::process::Pid;
 use serde_json::{Value, json};
 
-use crate::{Sandboxes, config, said};
+use crate::{Sandboxes, config, error_from_log};
 
 /// The capabilities that an image's entry point needs to prepare its files and to become another user. Docker
 /// also grants `MKNOD`, `NET_RAW`, `SETFCAP`, `SYS_CHROOT` and `AUDIT_WRITE`.
@@ -77,12 +77,13 @@ impl Process {
     /// Changes the `process` of a runc configuration.
     fn describe(&self, described: &mut Value) {
         let User { uid, gid, groups } = &self.user;
-        let held: &[&str] = if *uid == 0 { &ROOT_CAPABILITIES } else { &[] };
+        let capabilities: &[&str] = if *uid == 0 { &ROOT_CAPABILITIES } else { &[] };
         described["args"] = json!(self.arguments);
         described["cwd"] = json!(self.directory);
         described["env"] = self.environment.iter().map(|(key, value)| format!("{key}={value}")).collect();
         described["user"] = json!({ "uid": uid, "gid": gid, "additionalGids": groups });
-        described["capabilities"] = json!({ "bounding": held, "effective": held, "permitted": held });
+        described["capabilities"] =
+            json!({ "bounding": capabilities, "effective": capabilities, "permitted": capabilities });
     }
 }
 
@@ -125,13 +126,13 @@ impl Sandboxes {
 
         // Use a separate directory for each call, because a terminal and a health check can start at the same
         // time.
-        let own = tempfile::tempdir_in(&dir)?;
-        let pid = own.path().join("exec.pid");
-        let log = own.path().join("exec.log");
+        let scratch = tempfile::tempdir_in(&dir)?;
+        let pid_file = scratch.path().join("exec.pid");
+        let log = scratch.path().join("exec.log");
         scp_host::file::write_private(&log, "")?;
 
         let mut command = self.runc_in(name)?;
-        command.arg("--log").arg(&log).args(["exec", "--detach", "--pid-file"]).arg(&pid);
+        command.arg("--log").arg(&log).args(["exec", "--detach", "--pid-file"]).arg(&pid_file);
         command.arg("--process").arg(file.path()).kill_on_drop(true);
 
         match output {
@@ -142,10 +143,10 @@ impl Sandboxes {
         };
 
         if !crate::status(command.arg(name)).await?.success() {
-            return Err(said(&log, "runc exec failed"));
+            return Err(error_from_log(&log, "runc exec failed"));
         }
 
-        let pid = i32::try_from(crate::read_pid(&pid)?).ok().and_then(Pid::from_raw);
+        let pid = i32::try_from(crate::read_pid(&pid_file)?).ok().and_then(Pid::from_raw);
         pid.ok_or_else(|| io::Error::other("runc exec reported no process"))
     }
 }

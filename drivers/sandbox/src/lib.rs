@@ -56,8 +56,8 @@ pub const USER: u32 = 1000;
 
 /// A link in a sandbox's directory to the network namespace that it was given.
 const NETWORK_LINK: &str = "network";
-const GONE_WITHIN: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Stall limit of a database client, which shows no progress while its server executes one statement, such as
 /// the check of a large table.
 const CLIENT_LIMIT: Limit = Limit::Stall(Duration::from_secs(6 * 3600));
@@ -128,9 +128,9 @@ impl Sandboxes {
     /// removed.
     pub fn has_other_limits(&self, sandbox: &Sandbox) -> bool {
         let Some(config) = self.config(&sandbox.name) else { return false };
-        let has = &config["linux"]["resources"];
+        let current = &config["linux"]["resources"];
         let wanted = config::resources(sandbox.memory_mib, sandbox.vcpus);
-        ["memory", "cpu"].iter().any(|limit| has[limit] != wanted[limit])
+        ["memory", "cpu"].iter().any(|limit| current[limit] != wanted[limit])
     }
 
     fn config(&self, name: &str) -> Option<serde_json::Value> {
@@ -158,15 +158,16 @@ impl Sandboxes {
     /// Like `ensure`, with additional files of the node mounted below `/run`. `binds` are read-only.
     pub async fn ensure_with(&self, sandbox: &Sandbox, binds: &[Bind], writable: &[Bind]) -> io::Result<Pid> {
         pending::wait(&self.dir(&sandbox.name)).await?;
-        if let Some(pid) =
-            self.find(&sandbox.name).filter(|pid| !self.has_other_container(&sandbox.name, *pid))
+        if let Some(pid) = self.find(&sandbox.name)
+            && !self.has_other_container(&sandbox.name, pid)
         {
             return Ok(pid);
         }
 
         make_dir(&self.run)?;
         let root = root::ensure(&self.run)?;
-        self.replace(&sandbox.name, &config::config(sandbox, &root, binds, writable)?, None).await
+        let config = config::config(sandbox, &root, binds, writable)?;
+        self.replace(&sandbox.name, &config, None).await
     }
 
     /// Whether runc's state for this name refers to a container whose PID 1 is not `first`, so that programs
@@ -211,20 +212,20 @@ impl Sandboxes {
         file?.write_all(&serde_json::to_vec_pretty(config)?)?;
 
         let mut log = OwnedFd::from(scp_host::file::create_private(&dir.join("log"))?);
-        let raw = dir.join("runc.pid");
+        let runc_pid_file = dir.join("runc.pid");
         let mut create = self.runc_in(name)?;
         if let Some(output) = output {
             create.arg("--log").arg(dir.join("log"));
             log = output;
         }
-        create.arg("create").arg("--bundle").arg(&dir).arg("--pid-file").arg(&raw).arg(name);
+        create.arg("create").arg("--bundle").arg(&dir).arg("--pid-file").arg(&runc_pid_file).arg(name);
         // Send the output to the log, not to pipes, because the sandbox's first process would keep our pipes
         // open.
         create.stdout(log.try_clone()?).stderr(log);
 
         let done = pending::complete(&dir, async move { status(&mut create).await }).await?;
         if !done.success() {
-            return Err(said(&dir.join("log"), "runc create"));
+            return Err(error_from_log(&dir.join("log"), "runc create"));
         }
 
         Ok(())
@@ -232,15 +233,16 @@ impl Sandboxes {
 
     /// Lets the first process of a sandbox from [`Self::create_for`] run.
     pub async fn start_first(&self, name: &str) -> io::Result<()> {
-        checked(self.runc().arg("start").arg(name)).await.map(drop)
+        run_checked(self.runc().arg("start").arg(name)).await.map(drop)
     }
 
     /// Records the first process, and sets the limits that runc does not.
     fn register(&self, name: &str, config: &serde_json::Value) -> io::Result<Pid> {
         let dir = self.dir(name);
-        let raw = dir.join("runc.pid");
-        process::note(read_pid(&raw)?, &dir.join("pid"))?;
-        let first = self.find(name).ok_or_else(|| said(&dir.join("log"), "the sandbox ended at once"))?;
+        let runc_pid_file = dir.join("runc.pid");
+        process::note(read_pid(&runc_pid_file)?, &dir.join("pid"))?;
+        let first =
+            self.find(name).ok_or_else(|| error_from_log(&dir.join("log"), "the sandbox ended at once"))?;
         config::limit_swap_and_io(first, &config["linux"]["resources"]);
         Ok(first)
     }
@@ -281,7 +283,7 @@ impl Sandboxes {
         environment: &[(&str, &str)],
     ) -> io::Result<String> {
         let (mut command, _file) = self.exec(name, program, environment)?;
-        checked(command.kill_on_drop(true)).await
+        run_checked(command.kill_on_drop(true)).await
     }
 
     /// Runs a database client in the sandbox. It may wait hours for its server without counting as stalled.
@@ -292,7 +294,7 @@ impl Sandboxes {
         environment: &[(&str, &str)],
     ) -> io::Result<String> {
         let (mut command, _file) = self.exec(name, program, environment)?;
-        well(scp_host::program::output(command.kill_on_drop(true), CLIENT_LIMIT).await?)
+        stdout_or_error(scp_host::program::output(command.kill_on_drop(true), CLIENT_LIMIT).await?)
     }
 
     /// Like [`Self::run_client`], for a program that reads and writes a file or a connection.
@@ -307,15 +309,15 @@ impl Sandboxes {
         let (mut command, _file) = self.exec(name, program, environment)?;
         let child = command.stdin(from).stdout(to).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
         drop(command);
-        well(scp_host::program::wait(child, CLIENT_LIMIT).await?).map(drop)
+        stdout_or_error(scp_host::program::wait(child, CLIENT_LIMIT).await?).map(drop)
     }
 
     /// Starts a detached program. Its output is appended to `log`.
     pub async fn start(&self, name: &str, program: &[&str], pid: &Path, log: &Path) -> io::Result<()> {
         let log = fs::File::options().create(true).append(true).mode(0o600).open(log)?;
-        let raw = self.dir(name).join("exec.pid");
+        let runc_pid_file = self.dir(name).join("exec.pid");
         let mut command = self.runc_in(name)?;
-        command.arg("exec").arg("--detach").arg("--pid-file").arg(&raw);
+        command.arg("exec").arg("--detach").arg("--pid-file").arg(&runc_pid_file);
         command.arg("--user").arg(format!("{USER}:{USER}")).args(["--cwd", "/data", "--no-new-privs", name]);
         command.args(program).stdout(log.try_clone()?).stderr(log);
 
@@ -325,7 +327,7 @@ impl Sandboxes {
             if !status(&mut command).await?.success() {
                 return Err(io::Error::other(failure));
             }
-            process::note(read_pid(&raw)?, &pid)
+            process::note(read_pid(&runc_pid_file)?, &pid)
         };
         pending::complete(&self.dir(name), start).await
     }
@@ -339,15 +341,15 @@ impl Sandboxes {
             let _ = kill_process(first, Signal::KILL);
             let gone = async {
                 while process::find(&pid).is_some() {
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             };
             let late = |_| io::Error::other(format!("sandbox {name} does not end"));
-            tokio::time::timeout(GONE_WITHIN, gone).await.map_err(late)?;
+            tokio::time::timeout(EXIT_TIMEOUT, gone).await.map_err(late)?;
         }
 
         if self.run.join("runc").join(name).exists() {
-            checked(self.runc().args(["delete", "--force", name])).await?;
+            run_checked(self.runc().args(["delete", "--force", name])).await?;
         }
 
         ignore_missing(fs::remove_dir_all(self.dir(name)))
@@ -360,35 +362,40 @@ fn read_pid(file: &Path) -> io::Result<u32> {
     fs::read_to_string(file)?.trim().parse().map_err(io::Error::other)
 }
 
-fn said(log: &Path, otherwise: &str) -> io::Error {
+/// The log's last message as an error, or `otherwise` if it has none.
+fn error_from_log(log: &Path, otherwise: &str) -> io::Error {
     let log = fs::read_to_string(log).unwrap_or_default();
-    io::Error::other(last_words(&log).unwrap_or_else(|| otherwise.to_owned()))
+    io::Error::other(last_message(&log).unwrap_or_else(|| otherwise.to_owned()))
 }
 
 /// The last non-empty line. For runc's lines, which start with the time, only the message.
-fn last_words(text: &str) -> Option<String> {
+fn last_message(text: &str) -> Option<String> {
     // libpq continues a message on lines that start with a tab.
     let lines = || text.lines().filter(|line| !line.trim().is_empty());
     let last = lines().rfind(|line| !line.starts_with('\t')).or_else(|| lines().next_back())?;
-    let meant = last.split_once("msg=\"").map_or(last, |(_, meant)| meant.trim_end_matches('"'));
-    Some(meant.replace("\\\"", "\""))
+    let message = last.split_once("msg=\"").map_or(last, |(_, message)| message.trim_end_matches('"'));
+    Some(message.replace("\\\"", "\""))
 }
 
 /// Runs a program, and returns its output if it succeeded.
-async fn checked(command: &mut Command) -> io::Result<String> {
-    well(scp_host::program::output(command, Limit::PROGRESS).await?)
+async fn run_checked(command: &mut Command) -> io::Result<String> {
+    stdout_or_error(scp_host::program::output(command, Limit::PROGRESS).await?)
 }
 
 async fn status(runc: &mut Command) -> io::Result<ExitStatus> {
     Ok(scp_host::program::wait(runc.spawn()?, Limit::PROGRESS).await?.status)
 }
 
-fn well(Output { status, stdout, stderr }: Output) -> io::Result<String> {
+/// The output of a program that has succeeded, or else its last message as an error.
+fn stdout_or_error(Output { status, stdout, stderr }: Output) -> io::Result<String> {
     if status.success() {
         return Ok(String::from_utf8_lossy(&stdout).into_owned());
     }
-    let said = last_words(&String::from_utf8_lossy(&stderr));
-    Err(said.map_or_else(|| io::Error::other(SilentFailure), io::Error::other))
+
+    match last_message(&String::from_utf8_lossy(&stderr)) {
+        Some(message) => Err(io::Error::other(message)),
+        None => Err(io::Error::other(SilentFailure)),
+    }
 }
 
 /// A program has failed without a message, as one does that is killed.
@@ -409,6 +416,6 @@ mod tests {
     fn the_last_message_is_not_its_continuation() {
         let said =
             "starting\nerror: server closed the connection\n\tThis probably means\n\tthat it failed.\n\n";
-        assert_eq!(super::last_words(said).as_deref(), Some("error: server closed the connection"));
+        assert_eq!(super::last_message(said).as_deref(), Some("error: server closed the connection"));
     }
 }

@@ -92,9 +92,10 @@ pub(crate) fn ensure(run: &Path) -> io::Result<PathBuf> {
 
     for piece in PIECES {
         let to = root.join("etc").join(piece);
-        match DIRECTORY_PIECES.contains(&piece) {
-            true => ensure_directory(&to, 0o755)?,
-            false => ensure_file(&to, "")?,
+        if DIRECTORY_PIECES.contains(&piece) {
+            ensure_directory(&to, 0o755)?;
+        } else {
+            ensure_file(&to, "")?;
         }
     }
 

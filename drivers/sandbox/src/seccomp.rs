@@ -52,6 +52,30 @@ struct Conditions {
     arches: Vec<String>,
 }
 
+impl Rule {
+    /// Whether the rule is for programs without capabilities on this architecture.
+    fn applies_to(&self, architecture: &str) -> bool {
+        let Conditions { caps, arches } = &self.includes;
+        let has_architecture = arches.is_empty() || arches.iter().any(|arch| arch == architecture);
+        caps.is_empty() && has_architecture
+    }
+
+    /// Converts the rule for runc, without the system calls that sandboxes must not use. `None` if none remains.
+    fn into_runc_rule(self) -> Option<Value> {
+        let is_kept =
+            |name: &String| !NOT_KNOWN.contains(&name.as_str()) && !REFUSED.contains(&name.as_str());
+        let names: Vec<String> = self.names.into_iter().filter(is_kept).collect();
+        if names.is_empty() {
+            return None;
+        }
+
+        let args = self.args.unwrap_or_default();
+        let rule = json!({ "names": names, "action": self.action, "errnoRet": self.errno_ret, "args": args });
+        Some(without_nulls(rule))
+    }
+}
+
+/// This machine's name in the allowlist, and the architectures whose programs it can run.
 fn architecture() -> (&'static str, Value) {
     match std::env::consts::ARCH {
         "aarch64" => ("arm64", json!(["SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"])),
@@ -65,31 +89,16 @@ pub(crate) fn filter() -> io::Result<Value> {
         io::Error::new(error.kind(), format!("{LIST} cannot be read ({error}); {install}"))
     })?;
 
-    let List { syscalls } = serde_json::from_slice(&text)?;
-    let (name, architectures) = architecture();
-    let applies = |rule: &Rule| {
-        let here = rule.includes.arches.is_empty() || rule.includes.arches.iter().any(|arch| arch == name);
-        rule.includes.caps.is_empty() && here
-    };
+    let list: List = serde_json::from_slice(&text)?;
+    let (architecture_name, architectures) = architecture();
+    let applicable = list.syscalls.into_iter().filter(|rule| rule.applies_to(architecture_name));
+    let mut syscalls: Vec<Value> = applicable.filter_map(Rule::into_runc_rule).collect();
 
-    let is_listed = |name: &String| !NOT_KNOWN.contains(&name.as_str()) && !REFUSED.contains(&name.as_str());
-    let kept = syscalls.into_iter().filter(applies).filter_map(|rule| {
-        let names: Vec<String> = rule.names.into_iter().filter(is_listed).collect();
-        if names.is_empty() {
-            return None;
-        }
-
-        let args = rule.args.unwrap_or_default();
-        Some(json!({ "names": names, "action": rule.action, "errnoRet": rule.errno_ret, "args": args }))
-    });
-
-    let processes =
+    // Allow `clone` only if its first argument, the flags, creates no namespace.
+    let without_namespaces =
         json!([{ "index": 0, "value": NEW_NAMESPACES, "valueTwo": 0, "op": "SCMP_CMP_MASKED_EQ" }]);
-    let own = [
-        json!({ "names": ["clone"], "action": "SCMP_ACT_ALLOW", "args": processes }),
-        json!({ "names": REFUSED, "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM }),
-    ];
-    let syscalls: Vec<Value> = kept.map(without_nulls).chain(own).collect();
+    syscalls.push(json!({ "names": ["clone"], "action": "SCMP_ACT_ALLOW", "args": without_namespaces }));
+    syscalls.push(json!({ "names": REFUSED, "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM }));
 
     Ok(json!({
         "defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": ENOSYS,

@@ -72,7 +72,9 @@ impl Daemon {
         // Answer probes on a socket. A probe through the mount could not be cancelled, and would also wait
         // for the share's server.
         std::thread::spawn(move || {
-            probes.incoming().flatten().for_each(|mut probe| drop(probe.write(b"\n")))
+            for mut probe in probes.incoming().flatten() {
+                drop(probe.write(b"\n"));
+            }
         });
 
         let session = Session::from_fd(filesystem, device, SessionACL::All, Config::default())?;

@@ -28,6 +28,7 @@ use crate::fuse::TRANSFER_BYTES_MAX;
 
 const REPLY_BYTES_MAX: usize = 2 * TRANSFER_BYTES_MAX as usize;
 const MOUNTPROC3_MNT: u32 = 1;
+const NFSPROC4_COMPOUND: u32 = 1;
 /// How long to wait for the replies on a closed connection, since the server may have dropped a call. After
 /// that, the server is asked to end the connection.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
@@ -53,6 +54,15 @@ pub fn is_change(procedure: NFS_PROGRAM) -> bool {
 /// The calls that wait for a reply, by transaction ID. `None` if the connection is closed.
 type Waiting = Mutex<Option<HashMap<u32, oneshot::Sender<Vec<u8>>>>>;
 
+/// A remote procedure.
+struct Procedure {
+    program: u32,
+    version: u32,
+    number: u32,
+    /// Whether a call changes the share.
+    is_change: bool,
+}
+
 pub struct Connection {
     requests: mpsc::UnboundedSender<Vec<u8>>,
     waiting: Arc<Waiting>,
@@ -73,7 +83,12 @@ impl Connection {
             let (from, mut to) = tokio::io::split(stream);
             let send = async {
                 while let Some(request) = queue.recv().await {
-                    if request.is_empty() { to.shutdown().await } else { to.write_all(&request).await }?;
+                    // `settle` sends an empty request to end the connection.
+                    if request.is_empty() {
+                        to.shutdown().await?;
+                    } else {
+                        to.write_all(&request).await?;
+                    }
                 }
                 io::Result::Ok(())
             };
@@ -112,12 +127,20 @@ impl Connection {
     }
 
     pub async fn nfs<R: Unpack>(&self, procedure: NFS_PROGRAM, arguments: &impl Pack) -> io::Result<R> {
-        self.call([nfs3::PROGRAM, procedure as u32], is_change(procedure), arguments).await
+        let procedure = Procedure {
+            program: nfs3::PROGRAM,
+            version: nfs3::VERSION,
+            number: procedure as u32,
+            is_change: is_change(procedure),
+        };
+        self.call(procedure, arguments).await
     }
 
     /// A COMPOUND call of NFS 4. Its arguments and results are in XDR.
     pub async fn compound(&self, arguments: &[u8]) -> io::Result<Vec<u8>> {
-        self.exchange([nfs3::PROGRAM, 4, 1], false, arguments.len(), |request| {
+        let procedure =
+            Procedure { program: nfs3::PROGRAM, version: 4, number: NFSPROC4_COMPOUND, is_change: false };
+        self.exchange(procedure, arguments.len(), |request| {
             request.extend_from_slice(arguments);
             Ok(())
         })
@@ -126,10 +149,14 @@ impl Connection {
 
     /// Asks the mount protocol for the handle of `/`.
     pub async fn root(&self) -> io::Result<nfs_fh3> {
-        match self
-            .call([mount::PROGRAM, MOUNTPROC3_MNT], false, &mount::dirpath(Opaque::borrowed(b"/")))
-            .await?
-        {
+        let procedure = Procedure {
+            program: mount::PROGRAM,
+            version: nfs3::VERSION,
+            number: MOUNTPROC3_MNT,
+            is_change: false,
+        };
+        let path = mount::dirpath(Opaque::borrowed(b"/"));
+        match self.call(procedure, &path).await? {
             mount::mountres3::Ok(mounted) => Ok(nfs_fh3 { data: Opaque::owned(mounted.fhandle.0.to_vec()) }),
             mount::mountres3::Err(status) => {
                 Err(io::Error::other(format!("the mount was refused: {status}")))
@@ -137,37 +164,31 @@ impl Connection {
         }
     }
 
-    async fn call<R: Unpack>(
-        &self,
-        called: [u32; 2],
-        is_change: bool,
-        arguments: &impl Pack,
-    ) -> io::Result<R> {
-        let [prog, proc] = called;
+    async fn call<R: Unpack>(&self, procedure: Procedure, arguments: &impl Pack) -> io::Result<R> {
         let pack = |request: &mut Vec<u8>| arguments.pack(request).map(drop).map_err(io::Error::other);
-        let results =
-            self.exchange([prog, nfs3::VERSION, proc], is_change, arguments.packed_size(), pack).await?;
+        let results = self.exchange(procedure, arguments.packed_size(), pack).await?;
         Ok(R::unpack(&mut results.as_slice()).map_err(io::Error::other)?.0)
     }
 
-    /// Sends a call and waits for its reply. `called` is the program, its version and the procedure. `pack`
-    /// appends `size` bytes of arguments.
+    /// Sends a call and waits for its reply. `pack` appends `size` bytes of arguments.
     async fn exchange(
         &self,
-        called: [u32; 3],
-        is_change: bool,
+        procedure: Procedure,
         size: usize,
         pack: impl FnOnce(&mut Vec<u8>) -> io::Result<()>,
     ) -> io::Result<Vec<u8>> {
-        let [prog, vers, proc] = called;
+        let Procedure { program: prog, version: vers, number: proc, is_change } = procedure;
+
         // Transaction ids are unique across connections, because the server's reply cache may mistake a new
         // connection for an earlier one.
         static NEXT_ID: std::sync::LazyLock<AtomicU32> = std::sync::LazyLock::new(|| crate::random().into());
         let xid = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+
         let cred = opaque_auth::auth_unix(&rpc::auth_unix::default());
         let verf = opaque_auth::default();
         let call = rpc::call_body { rpcvers: rpc::RPC_VERSION_2, prog, vers, proc, cred, verf };
         let header = rpc_msg { xid, body: msg_body::CALL(call) };
+
         let length = header.packed_size() + size;
         let mut request = Vec::with_capacity(4 + length);
         request.extend(fragment_header::new(length as u32, true).into_xdr_buf());
@@ -181,18 +202,22 @@ impl Connection {
             waiting.as_mut().ok_or_else(closed)?.insert(xid, sender);
             self.changes.send_if_modified(|changes| is_change && changes.insert(xid));
         }
+
         self.requests.send(request).map_err(|_| closed())?;
         let reply = reply.await.map_err(|_| closed())?;
-        let mut rest = reply.as_slice();
-        match rpc_msg::unpack(&mut rest).map_err(io::Error::other)?.0.body {
-            msg_body::REPLY(reply_body::MSG_ACCEPTED(rpc::accepted_reply {
-                reply_data: accept_stat_data::SUCCESS,
-                ..
-            })) => Ok(rest.to_vec()),
-            other => {
-                Err(io::Error::new(io::ErrorKind::InvalidData, format!("the call was refused: {other:?}")))
-            }
-        }
+        results_of(&reply)
+    }
+}
+
+/// Returns the results in a reply, which follow its RPC header.
+fn results_of(mut reply: &[u8]) -> io::Result<Vec<u8>> {
+    let (header, _) = rpc_msg::unpack(&mut reply).map_err(io::Error::other)?;
+    match header.body {
+        msg_body::REPLY(reply_body::MSG_ACCEPTED(rpc::accepted_reply {
+            reply_data: accept_stat_data::SUCCESS,
+            ..
+        })) => Ok(reply.to_vec()),
+        other => Err(io::Error::new(io::ErrorKind::InvalidData, format!("the call was refused: {other:?}"))),
     }
 }
 
@@ -220,13 +245,19 @@ pub(crate) async fn receive(
         from.read_exact(&mut reply[start..]).await?;
 
         if fragment.eof() {
-            let reply = std::mem::take(&mut reply);
-            let xid = reply.first_chunk().map(|xid| u32::from_be_bytes(*xid));
-            changes.send_if_modified(|changes| xid.is_some_and(|xid| changes.remove(&xid)));
-            if let Some(caller) = xid.and_then(|xid| lock(waiting).as_mut()?.remove(&xid)) {
-                // Ignore the error: the calling process may have been killed.
-                let _ = caller.send(reply);
-            }
+            deliver(std::mem::take(&mut reply), waiting, changes);
         }
+    }
+}
+
+/// Passes a complete reply to the call that waits for it.
+fn deliver(reply: Vec<u8>, waiting: &Waiting, changes: &watch::Sender<HashSet<u32>>) {
+    let Some(xid) = reply.first_chunk().map(|xid| u32::from_be_bytes(*xid)) else { return };
+    changes.send_if_modified(|changes| changes.remove(&xid));
+
+    let caller = lock(waiting).as_mut().and_then(|callers| callers.remove(&xid));
+    if let Some(caller) = caller {
+        // Ignore the error: the calling process may have been killed.
+        let _ = caller.send(reply);
     }
 }

@@ -51,6 +51,7 @@ pub struct Open {
 pub fn number(fileid: u64, handle: &nfs_fh3) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(&handle.data);
+    // 31 bits of the hash go above the 32 bits of ext4's number, so the result is also positive as an `i64`.
     (hasher.finish() >> 33) << 32 | fileid
 }
 
@@ -80,7 +81,9 @@ impl Inodes {
     }
 
     pub fn forget_name(&mut self, inode: u64) {
-        self.known.entry(inode).and_modify(|known| known.cached_name = None);
+        if let Some(known) = self.known.get_mut(&inode) {
+            known.cached_name = None;
+        }
     }
 
     /// The file's content version as of the previous `open`.
@@ -89,7 +92,9 @@ impl Inodes {
     }
 
     pub fn set_version(&mut self, inode: u64, version: Option<(SystemTime, u64)>) {
-        self.known.entry(inode).and_modify(|known| known.version = version);
+        if let Some(known) = self.known.get_mut(&inode) {
+            known.version = version;
+        }
     }
 
     /// Registers an open file, and returns its descriptor number.
@@ -119,10 +124,9 @@ impl Inodes {
 
     /// Records that a lock was requested on the file. Returns [`Open::is_wal_index`].
     pub fn note_lock(&mut self, inode: u64) -> bool {
-        self.open.get_mut(&inode).is_some_and(|open| {
-            open.is_locked = true;
-            open.is_wal_index
-        })
+        let Some(open) = self.open.get_mut(&inode) else { return false };
+        open.is_locked = true;
+        open.is_wal_index
     }
 
     /// Records a close. Returns the hidden name of a deleted file if that name must now be removed.

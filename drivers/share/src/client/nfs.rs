@@ -105,14 +105,16 @@ impl Nfs {
     pub async fn settle(&self) {
         loop {
             self.connection().await;
-            let earlier = {
-                let mut all = lock(&self.unsettled);
-                all.retain(|connection| !connection.is_settled());
-                all.first().cloned()
-            };
-            let Some(earlier) = earlier else { return };
+            let Some(earlier) = self.first_unsettled() else { return };
             earlier.settle().await;
         }
+    }
+
+    /// Forgets the closed connections that have settled, and returns the oldest of the others.
+    fn first_unsettled(&self) -> Option<Arc<Connection>> {
+        let mut unsettled = lock(&self.unsettled);
+        unsettled.retain(|connection| !connection.is_settled());
+        unsettled.first().cloned()
     }
 
     /// Sends a call once. Returns `None` if it is unknown whether the server has executed it.
@@ -131,13 +133,15 @@ impl Nfs {
                 }
                 return Some(Answer { result: Ok(result), was_repeated });
             }
+            // This status means "try again later".
             Ok(Nfs3Result::Err((nfsstat3::NFS3ERR_JUKEBOX, _))) => {}
             Ok(Nfs3Result::Err((status, _))) => {
                 let error = errno(status);
                 attempts.server_errors += 1;
                 let is_read = matches!(procedure, NFS_PROGRAM::NFSPROC3_READ);
                 let errors_max = if is_read { READ_ERRORS_MAX } else { SERVER_ERRORS_MAX };
-                if !matches!(error, Errno::IO | Errno::ROFS) || attempts.server_errors > errors_max {
+                let may_be_transient = matches!(error, Errno::IO | Errno::ROFS);
+                if !may_be_transient || attempts.server_errors > errors_max {
                     return Some(Answer { result: Err(error), was_repeated });
                 }
             }
@@ -183,7 +187,8 @@ impl Nfs {
     /// Waits until no other node appends to the file.
     pub async fn append_lock(&self, inode: u64) -> AppendLock {
         loop {
-            match AppendLock::acquire(until_success(|| self.open("-append")).await, inode).await {
+            let stream = until_success(|| self.open("-append")).await;
+            match AppendLock::acquire(stream, inode).await {
                 Ok(lock) => return lock,
                 Err(_) => sleep(RETRY_INTERVAL).await,
             }
@@ -196,7 +201,12 @@ impl Nfs {
             return connection.clone();
         }
 
-        lock(&self.unsettled).extend(current.take().filter(|closed| !closed.is_settled()));
+        if let Some(closed) = current.take()
+            && !closed.is_settled()
+        {
+            lock(&self.unsettled).push(closed);
+        }
+
         let connection = until_success(|| self.connect("")).await;
         self.connections_made.fetch_add(1, Ordering::Relaxed);
         current.insert(Arc::new(connection)).clone()
@@ -217,10 +227,8 @@ impl Nfs {
 async fn until_success<T, F: Future<Output = io::Result<T>>>(attempt: impl Fn() -> F) -> T {
     let mut is_first = true;
     loop {
-        match patience::timeout(CONNECT_TIMEOUT, attempt())
-            .await
-            .unwrap_or_else(|elapsed| Err(elapsed.into()))
-        {
+        let outcome = patience::timeout(CONNECT_TIMEOUT, attempt()).await;
+        match outcome.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(result) => return result,
             Err(error) if is_first => tracing::warn!(%error, "waiting for the share's server"),
             Err(_) => {}

@@ -73,7 +73,7 @@ fn with_mode(mode: u32) -> sattr3 {
 /// A retry that finds any other access time fails with `EEXIST`. The entry may still be its own, because a
 /// server makes a name durable before its times, but it is indistinguishable from one created by another client. The
 /// verifier of an exclusive CREATE is lost in the same way.
-fn marked(mode: u32) -> (sattr3, nfstime3) {
+fn marked_attributes(mode: u32) -> (sattr3, nfstime3) {
     let seconds = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs() as u32);
     let mark = nfstime3 { seconds, nseconds: crate::random() % 1_000_000_000 };
     (sattr3 { atime: set_atime::SET_TO_CLIENT_TIME(mark), ..with_mode(mode) }, mark)
@@ -154,9 +154,8 @@ impl Share {
     }
 
     async fn attributes_of(&self, object: nfs_fh3) -> Result<fattr3> {
-        Ok(call!(self, NFSPROC3_GETATTR, nfs3::GETATTR3args { object } => GETATTR3resok)
-            .result?
-            .obj_attributes)
+        let reply = call!(self, NFSPROC3_GETATTR, nfs3::GETATTR3args { object } => GETATTR3resok).result?;
+        Ok(reply.obj_attributes)
     }
 
     pub async fn attributes(&self, inode: u64) -> Result<fattr3> {
@@ -167,18 +166,23 @@ impl Share {
     /// The attributes of a file that is being opened. `ESTALE` makes the kernel look a cached name up again.
     pub async fn revalidate(&self, inode: u64) -> Result<fattr3> {
         let Some(name) = self.inodes().cached_name(inode) else { return self.attributes(inode).await };
-        let found = self.lookup(&name).await.ok().filter(|entry| entry.inode == inode);
-        found.map(|entry| entry.attributes).ok_or_else(|| {
-            self.inodes().forget_name(inode);
-            Errno::STALE
-        })
+        if let Ok(entry) = self.lookup(&name).await
+            && entry.inode == inode
+        {
+            return Ok(entry.attributes);
+        }
+
+        self.inodes().forget_name(inode);
+        Err(Errno::STALE)
     }
 
     pub async fn lookup(&self, name: &Name) -> Result<Entry> {
         let what = self.place(name).await?;
         let found = call!(self, NFSPROC3_LOOKUP, nfs3::LOOKUP3args { what } => LOOKUP3resok).result?;
         let mut entry = self.entry(found.object, found.obj_attributes).await?;
-        if self.flush(entry.inode).await {
+
+        let was_written = self.flush(entry.inode).await;
+        if was_written {
             entry.attributes = self.attributes_of(entry.handle.clone()).await?;
         }
         Ok(entry)
@@ -209,7 +213,8 @@ impl Share {
 
     /// Creates a file. `flags` are those of `open`.
     pub async fn create(&self, name: &Name, mode: u32, flags: i32) -> Result<Entry> {
-        let (attributes, mark) = marked(mode);
+        let is_exclusive = flags & libc::O_EXCL != 0;
+        let (attributes, mark) = marked_attributes(mode);
         let how = nfs3::createhow3::GUARDED(attributes);
         let arguments = nfs3::CREATE3args { where_: self.place(name).await?, how };
         loop {
@@ -219,7 +224,7 @@ impl Share {
                     return self.entry(handle, obj_attributes).await;
                 }
                 Ok(_) => return self.lookup(name).await,
-                Err(Errno::EXIST) if answer.was_repeated || flags & libc::O_EXCL == 0 => {}
+                Err(Errno::EXIST) if answer.was_repeated || !is_exclusive => {}
                 Err(error) => return Err(error),
             }
 
@@ -227,7 +232,7 @@ impl Share {
                 // Try again: another node has removed the file, or it was lost with a server that had not
                 // confirmed it.
                 Err(Errno::NOENT | Errno::STALE) => {}
-                Ok(entry) if flags & libc::O_EXCL != 0 && entry.attributes.atime != mark => {
+                Ok(entry) if is_exclusive && entry.attributes.atime != mark => {
                     return Err(Errno::EXIST);
                 }
                 opened => return opened,
@@ -255,14 +260,14 @@ impl Share {
     }
 
     pub async fn make_dir(&self, name: &Name, mode: u32) -> Result<Entry> {
-        let (attributes, mark) = marked(mode);
+        let (attributes, mark) = marked_attributes(mode);
         let arguments = nfs3::MKDIR3args { where_: self.place(name).await?, attributes };
-        match call!(self, NFSPROC3_MKDIR, arguments => MKDIR3resok).unless_repeated(Errno::EXIST)? {
-            Some(_) => self.lookup(name).await,
-            None => Some(self.lookup(name).await?)
-                .filter(|found| found.attributes.atime == mark)
-                .ok_or(Errno::EXIST),
-        }
+        let created = call!(self, NFSPROC3_MKDIR, arguments => MKDIR3resok).unless_repeated(Errno::EXIST)?;
+        let entry = self.lookup(name).await?;
+
+        // After a retry, check the mark, because another client may have created the name.
+        let is_own = created.is_some() || entry.attributes.atime == mark;
+        if is_own { Ok(entry) } else { Err(Errno::EXIST) }
     }
 
     pub async fn make_node(&self, name: &Name, kind: FileType, mode: u32) -> Result<Entry> {
@@ -282,11 +287,12 @@ impl Share {
         let symlink =
             nfs3::symlinkdata3 { symlink_attributes: with_mode(0o777), symlink_data: target.clone().into() };
         let arguments = nfs3::SYMLINK3args { where_: self.place(name).await?, symlink };
-        let made = call!(self, NFSPROC3_SYMLINK, arguments => SYMLINK3resok).unless_repeated(Errno::EXIST)?;
+        let created =
+            call!(self, NFSPROC3_SYMLINK, arguments => SYMLINK3resok).unless_repeated(Errno::EXIST)?;
         let entry = self.lookup(name).await?;
 
         // After a retry, check that the entry is our symlink, because another client may have created the name.
-        let is_own = made.is_some()
+        let is_own = created.is_some()
             || (entry.attributes.type_ == ftype3::NF3LNK
                 && self.target_of(entry.handle.clone()).await? == target);
         if is_own { Ok(entry) } else { Err(Errno::EXIST) }
@@ -304,7 +310,8 @@ impl Share {
     pub async fn link(&self, inode: u64, name: &Name) -> Result<Entry> {
         self.link_at(self.handle(inode).await?, self.place(name).await?).await?;
         // After a retry, the name may belong to another node's file.
-        Some(self.lookup(name).await?).filter(|entry| entry.inode == inode).ok_or(Errno::EXIST)
+        let entry = self.lookup(name).await?;
+        if entry.inode == inode { Ok(entry) } else { Err(Errno::EXIST) }
     }
 
     async fn link_at(&self, file: nfs_fh3, link: diropargs3<'_>) -> Result<()> {

@@ -63,9 +63,16 @@ impl Write {
     /// append lands in the middle of it.
     fn is_continued_by(&self, next: &Self) -> bool {
         let end = self.offset.map(|offset| offset + self.bytes.len() as u64);
-        let most = if end.is_some() { FILE_BYTES_MAX } else { PIECE_BYTES };
+        let bytes_max = if end.is_some() { FILE_BYTES_MAX } else { PIECE_BYTES };
         (self.descriptor, end) == (next.descriptor, next.offset)
-            && self.bytes.len() + next.bytes.len() <= most
+            && self.bytes.len() + next.bytes.len() <= bytes_max
+    }
+}
+
+impl Buffer {
+    /// Fails with the descriptor's unreported error, if it has one.
+    fn take_error(&mut self, descriptor: u64) -> Result<()> {
+        self.errors.remove(&descriptor).map_or(Ok(()), Err)
     }
 }
 
@@ -81,15 +88,12 @@ impl Share {
         let shared = self.inodes().open_file(inode).map(|file| file.buffer.clone()).unwrap_or_default();
         let mut buffer = shared.clone().lock_owned().await;
         let losses = self.locks.losses_at_request();
-        if buffer
-            .pending
-            .as_ref()
-            .is_some_and(|pending| !pending.is_continued_by(&write) || buffer.losses != losses)
-        {
-            buffer = self.empty(inode, buffer).await;
+        let cannot_join = |pending: &Write| !pending.is_continued_by(&write) || buffer.losses != losses;
+        if buffer.pending.as_ref().is_some_and(cannot_join) {
+            buffer = self.write_out(inode, buffer).await;
         }
 
-        buffer.errors.remove(&descriptor).map_or(Ok(()), Err)?;
+        buffer.take_error(descriptor)?;
         self.budget.buffered.fetch_add(length, Relaxed);
 
         match &mut buffer.pending {
@@ -100,22 +104,22 @@ impl Share {
                 let share = self.arc();
                 tokio::spawn(async move {
                     sleep(BUFFER_TIME).await;
-                    share.empty(inode, shared.lock_owned().await).await;
+                    share.write_out(inode, shared.lock_owned().await).await;
                 });
             }
         }
 
         if is_urgent {
-            buffer = self.empty(inode, buffer).await;
+            buffer = self.write_out(inode, buffer).await;
         }
 
-        buffer.errors.remove(&descriptor).map_or(Ok(()), Err)
+        buffer.take_error(descriptor)
     }
 
     /// Writes a file's buffer. Returns whether the file has been written since it was opened.
     pub async fn flush(&self, inode: u64) -> bool {
         let Some(buffer) = self.buffer(inode) else { return false };
-        self.empty(inode, buffer.lock_owned().await).await;
+        self.write_out(inode, buffer.lock_owned().await).await;
         true
     }
 
@@ -128,20 +132,19 @@ impl Share {
     /// Flushes a file's buffer. Returns an earlier write error of this descriptor, or else of another one.
     pub async fn commit(&self, inode: u64, descriptor: u64) -> Result<()> {
         let Some(buffer) = self.buffer(inode) else { return Ok(()) };
-        let errors = &mut self.empty(inode, buffer.lock_owned().await).await.errors;
-        errors.remove(&descriptor).or(errors.values().next().copied()).map_or(Ok(()), Err)
+        let mut buffer = self.write_out(inode, buffer.lock_owned().await).await;
+
+        buffer.take_error(descriptor)?;
+        let other_error = buffer.errors.values().next().copied();
+        other_error.map_or(Ok(()), Err)
     }
 
     /// Flushes a file's buffer for one `close` of the descriptor. An error stays recorded, because the caller
     /// may be a child with an inherited copy of the descriptor.
     pub async fn close(&self, inode: u64, descriptor: u64) -> Result<()> {
         let Some(buffer) = self.buffer(inode) else { return Ok(()) };
-        self.empty(inode, buffer.lock_owned().await)
-            .await
-            .errors
-            .get(&descriptor)
-            .copied()
-            .map_or(Ok(()), Err)
+        let buffer = self.write_out(inode, buffer.lock_owned().await).await;
+        buffer.errors.get(&descriptor).copied().map_or(Ok(()), Err)
     }
 
     fn buffer(&self, inode: u64) -> Option<Arc<Mutex<Buffer>>> {
@@ -161,7 +164,8 @@ impl Share {
         *bytes >= FREE_BYTES_MIN && self.budget.buffered.load(Relaxed) < TOTAL_BYTES_MAX
     }
 
-    async fn empty(&self, inode: u64, mut buffer: OwnedMutexGuard<Buffer>) -> OwnedMutexGuard<Buffer> {
+    /// Sends the pending write, if any, and records its error in the buffer.
+    async fn write_out(&self, inode: u64, mut buffer: OwnedMutexGuard<Buffer>) -> OwnedMutexGuard<Buffer> {
         let Some(write) = buffer.pending.take() else { return buffer };
         let share = self.arc();
         detached(async move {
@@ -178,9 +182,7 @@ impl Share {
     async fn send(&self, inode: u64, write: &Write) -> Result<()> {
         let Some(offset) = write.offset else { return self.append(inode, &write.bytes).await };
         let pieces = (offset..).step_by(PIECE_BYTES).zip(write.bytes.chunks(PIECE_BYTES));
-        join_all(pieces.map(|(offset, piece)| self.write_at(inode, offset, piece)))
-            .await
-            .into_iter()
-            .collect()
+        let results = join_all(pieces.map(|(offset, piece)| self.write_at(inode, offset, piece))).await;
+        results.into_iter().collect()
     }
 }

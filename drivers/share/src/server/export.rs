@@ -87,12 +87,11 @@ pub fn run(Config { program, volume, files, size, user }: Config) -> io::Result<
 
     let disk = Arc::<Disk>::default();
     let queue = Arc::new(Mutex::new(queue));
-    for _ in 0..if user == User::Ext4 { WORKERS } else { 1 } {
+    let workers = if user == User::Ext4 { WORKERS } else { 1 };
+    for _ in 0..workers {
         let disk = disk.clone();
         let queue = queue.clone();
-        std::thread::spawn(move || {
-            std::iter::from_fn(|| lock(&queue).recv().ok()).for_each(|job| job(&disk))
-        });
+        std::thread::spawn(move || run_jobs(&queue, &disk));
     }
 
     files.export().serve(device, Export { size, jobs, user, owner }, options, &OnceLock::new())
@@ -110,6 +109,15 @@ pub fn guard(files: &Files) -> io::Result<()> {
 }
 
 type Job = Box<dyn FnOnce(&Disk) + Send>;
+
+fn run_jobs(queue: &Mutex<mpsc::Receiver<Job>>, disk: &Disk) {
+    loop {
+        // The queue is unlocked again before the job runs.
+        let next = lock(queue).recv();
+        let Ok(job) = next else { return };
+        job(disk);
+    }
+}
 
 #[derive(Default)]
 struct Disk {
@@ -184,9 +192,14 @@ impl Disk {
 
     fn write_durably(&self, offset: u64, bytes: Vec<u8>) -> Result<(), Refused> {
         let (start, bytes) = self.fill_sectors(offset, bytes)?;
+        // If the bytes equal themselves shifted by one, they all equal the first.
         let is_zeros = bytes.len() >= ZEROS_BYTES_MIN && bytes[0] == 0 && bytes.starts_with(&bytes[1..]);
         self.retry(|head| {
-            if is_zeros { head.zero(start, bytes.len()) } else { head.write(start, &bytes) }?;
+            if is_zeros {
+                head.zero(start, bytes.len())?;
+            } else {
+                head.write(start, &bytes)?;
+            }
             head.flush()
         });
         Ok(())

@@ -142,12 +142,14 @@ fn megabytes(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
 fn is_blank(file: &File) -> io::Result<bool> {
     let size = file.metadata()?.len();
     // Read all of a small volume, because a small file system has no backup superblock by which to recognise it.
-    let start = if size < GROUP_BYTES + 8 * MIB { size } else { 8 * MIB };
+    let leading_bytes = if size < GROUP_BYTES + 8 * MIB { size } else { 8 * MIB };
+
+    // ext4 stores its backup superblocks in the groups whose number is a power of 3, 5 or 7.
     let groups = [3_u64, 5, 7].into_iter().flat_map(|base| (0..12).map(move |power| base.pow(power)));
     let backups = groups.map(|group| group * GROUP_BYTES).filter(|offset| *offset < size);
 
     // Read the first block separately, because on a formatted volume it already shows that the volume is not blank.
-    let ranges = std::iter::once(0..BLOCK_BYTES).chain(megabytes(0..start));
+    let ranges = std::iter::once(0..BLOCK_BYTES).chain(megabytes(0..leading_bytes));
     let zeros = vec![0; MIB as usize];
     for range in ranges.chain(backups.map(|offset| offset..offset + BLOCK_BYTES)) {
         if !zeros.starts_with(&read(file, range)?) {
@@ -163,6 +165,7 @@ fn format(volume: &File, scratch: &Path) -> io::Result<()> {
     let content = scratch.join("content");
     fs::create_dir_all(content.join(EXPORTED))?;
     chown(content.join(EXPORTED), Some(OWNER), Some(OWNER))?;
+
     let image = File::create_new(&path)?;
     image.set_len(volume.metadata()?.len())?;
     let options = "-q -t ext4 -T default -b 4096 -m 0 -O metadata_csum,meta_bg,^resize_inode";
@@ -171,21 +174,29 @@ fn format(volume: &File, scratch: &Path) -> io::Result<()> {
 
     volume.write_all_at(FORMATTING, 0)?;
     volume.sync_all()?;
-    let mut end = SUPERBLOCK.start;
-    loop {
-        let start = match rustix::fs::seek(&image, SeekFrom::Data(end)) {
-            Err(Errno::NXIO) => break,
-            start => start?,
-        };
-        end = rustix::fs::seek(&image, SeekFrom::Hole(start))?;
-        for range in megabytes(start..end) {
-            volume.write_all_at(&read(&image, range.clone())?, range.start)?;
-        }
-    }
+    copy_data(&image, volume)?;
     volume.sync_all()?;
     volume.write_all_at(&[0; FORMATTING.len()], 0)?;
     volume.sync_all()?;
+
     fs::remove_file(path)
+}
+
+/// Copies a sparse image without its holes. It starts at the superblock, so that the mark before it stays.
+fn copy_data(image: &File, volume: &File) -> io::Result<()> {
+    let mut end = SUPERBLOCK.start;
+    loop {
+        let start = match rustix::fs::seek(image, SeekFrom::Data(end)) {
+            // No data follows.
+            Err(Errno::NXIO) => return Ok(()),
+            start => start?,
+        };
+        end = rustix::fs::seek(image, SeekFrom::Hole(start))?;
+
+        for range in megabytes(start..end) {
+            volume.write_all_at(&read(image, range.clone())?, range.start)?;
+        }
+    }
 }
 
 /// Checks the file system, and makes only the repairs that are safe without an administrator.
@@ -212,6 +223,7 @@ impl Superblock {
         read(file, SUPERBLOCK).map(Self)
     }
 
+    /// Reads a little-endian number.
     fn field(&self, bytes: Range<usize>) -> u64 {
         self.0[bytes].iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
     }

@@ -35,45 +35,55 @@ const RPCBIND_TIMEOUT: Duration = Duration::from_secs(20);
 pub fn run(files: &Files) -> io::Result<()> {
     let root = files.0.join("root");
     let disk = files.export().mount_point;
-    let report = |files: &Files, error: io::Error| {
-        // The error is also returned, so a failure to record it is harmless.
-        let _ = scp_host::file::write_private(files.problem(), error.to_string());
-        error
-    };
-    check_installed().map_err(|error| report(files, error))?;
-    make_root(&root, files).map_err(|error| report(files, error))?;
+
+    check_installed().inspect_err(|error| record_problem(files, error))?;
+    make_root(&root, files).inspect_err(|error| record_problem(files, error))?;
+
     let share = root.join("share");
     let names = if files.record().is_some_and(|record| record.is_only_local) {
         Names::Marked
     } else {
         Names::Synchronous
     };
-    filesystem::mount(&disk, &root.join("tmp"), &share, names).map_err(|error| report(files, error))?;
+    filesystem::mount(&disk, &root.join("tmp"), &share, names)
+        .inspect_err(|error| record_problem(files, error))?;
     match filesystem::make_clients_dir(&share) {
         Ok(dir) => mount_bind(dir, root.join(RECOVERY_ROOT))?,
         Err(error) => {
             tracing::warn!(%error, "the share cannot record its clients, so locks expire at a takeover")
         }
     }
+
     let device = filesystem::device(&share)?;
     // Ganesha needs the device, from which it reads the file system's UUID.
-    bind(&device, &root)?;
-    std::env::set_current_dir(&root)?;
-    rustix::process::pivot_root(".", ".")?;
-    unmount(".", UnmountFlags::DETACH)?;
-    std::env::set_current_dir("/")?;
+    bind_device(&device, &root)?;
+    enter_root(&root)?;
 
     let name = files.0.file_name().unwrap_or_default().display().to_string();
     let files = Files("/state".into());
-    start_rpcbind(&files).map_err(|error| report(&files, error))?;
+    start_rpcbind(&files).inspect_err(|error| record_problem(&files, error))?;
     fs::write("/run/ganesha.conf", configuration(&name))?;
     scp_host::file::write_private(files.device(), device.as_os_str().as_encoded_bytes())?;
+
     // Clients recognise a new server by this number, and resend the writes that the old one may have lost.
     // The default would be a time in seconds.
     let instance = (crate::random() >> 1).to_string();
     let options =
         ["-F", "-L", "STDERR", "-f", "/run/ganesha.conf", "-p", "/run/ganesha.pid", "-E", &instance];
     Err(Command::new("setpriv").args(["--no-new-privs", CAPABILITIES, "ganesha.nfsd"]).args(options).exec())
+}
+
+fn record_problem(files: &Files, error: &io::Error) {
+    // The error is also returned, so a failure to record it is harmless.
+    let _ = scp_host::file::write_private(files.problem(), error.to_string());
+}
+
+/// Makes `root` the root of this process, and detaches the node's mounts.
+fn enter_root(root: &Path) -> io::Result<()> {
+    std::env::set_current_dir(root)?;
+    rustix::process::pivot_root(".", ".")?;
+    unmount(".", UnmountFlags::DETACH)?;
+    std::env::set_current_dir("/")
 }
 
 fn check_installed() -> io::Result<()> {
@@ -108,7 +118,9 @@ fn make_root(root: &Path, files: &Files) -> io::Result<()> {
         }
     }
 
-    ["/dev/null", "/dev/urandom"].iter().try_for_each(|device| bind(Path::new(device), root))?;
+    for device in ["/dev/null", "/dev/urandom"] {
+        bind_device(Path::new(device), root)?;
+    }
     mount(
         "proc",
         root.join("proc"),
@@ -120,7 +132,7 @@ fn make_root(root: &Path, files: &Files) -> io::Result<()> {
     Ok(mount_bind(&files.0, root.join("state"))?)
 }
 
-fn bind(device: &Path, root: &Path) -> io::Result<()> {
+fn bind_device(device: &Path, root: &Path) -> io::Result<()> {
     let inside = root.join("dev").join(device.file_name().unwrap_or_default());
     fs::File::create(&inside)?;
     Ok(mount_bind(device, inside)?)

@@ -115,15 +115,15 @@ impl Files {
 /// directory is marked last.
 pub(super) fn mark_synchronous(mounted: &Path) -> io::Result<()> {
     let top = mounted.join(EXPORTED);
-    let own = top.join(DIRECTORY);
+    let app_dir = top.join(DIRECTORY);
     let flags = rustix::fs::ioctl_getflags(fs::File::open(&top)?)?;
     if flags.contains(rustix::fs::IFlags::DIRSYNC) {
         return Ok(());
     }
 
-    if own.symlink_metadata().is_err() {
-        fs::create_dir(&own)?;
-        std::os::unix::fs::chown(&own, Some(OWNER), Some(OWNER))?;
+    if app_dir.symlink_metadata().is_err() {
+        fs::create_dir(&app_dir)?;
+        std::os::unix::fs::chown(&app_dir, Some(OWNER), Some(OWNER))?;
     }
 
     let mut find = Command::new("find");

@@ -46,13 +46,17 @@ impl Head {
     pub fn connect(socket: &Path) -> io::Result<Self> {
         let mut stream = UnixStream::connect(socket)?;
         stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
-        if !read_array::<18>(&mut stream)?.starts_with(GREETING) {
+
+        // Two bytes of flags follow the greeting.
+        let greeting: [u8; 18] = read_array(&mut stream)?;
+        if !greeting.starts_with(GREETING) {
             return Err(io::Error::other("the head does not speak NBD"));
         }
 
         let [flags, option, length] =
             [CLIENT_FLAGS, OPTION_EXPORT_NAME, EXPORT.len() as u32].map(u32::to_be_bytes);
-        stream.write_all(&[&flags, &GREETING[8..], &option, &length, EXPORT].concat())?;
+        let option_magic = &GREETING[8..];
+        stream.write_all(&[&flags, option_magic, &option, &length, EXPORT].concat())?;
 
         let size = u64::from_be_bytes(read_array(&mut stream)?);
         let _flags: [u8; 2] = read_array(&mut stream)?;
@@ -86,9 +90,11 @@ impl Head {
 
     fn request(&mut self, kind: Kind, offset: u64, length: usize, payload: &[u8]) -> io::Result<()> {
         let [magic, kind, length] = [REQUEST_MAGIC, kind as u32, length as u32].map(u32::to_be_bytes);
+        let cookie = [0_u8; 8];
         self.stream
-            .write_all(&[&magic[..], &kind, &[0; 8], &offset.to_be_bytes(), &length, payload].concat())?;
+            .write_all(&[&magic[..], &kind, &cookie, &offset.to_be_bytes(), &length, payload].concat())?;
 
+        // A reply is its magic, an error number and the cookie.
         let reply: [u8; 16] = read_array(&mut self.stream)?;
         if reply[..4] != REPLY_MAGIC.to_be_bytes() {
             return Err(io::Error::other("the head sent no NBD reply"));

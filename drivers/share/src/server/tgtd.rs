@@ -81,27 +81,14 @@ impl Setup {
         child.stdin.take().expect("its input is a pipe").write_all(password.as_bytes()).await?;
 
         let output = scp_host::program::wait(child, Limit::Deadline(START_TIMEOUT)).await?;
-        match output.status.success() {
-            true => Ok(()),
-            false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
+        if !output.status.success() {
+            return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
         }
+        Ok(())
     }
 
-    fn request(&self, object: Object, operation: Operation, parameters: &str) -> io::Result<()> {
-        let length = HEADER_BYTES + parameters.len() + 1;
-        let target: i32 = if (object, operation) == (Object::Account, Operation::New) { -1 } else { 1 };
-        let lun = if object == Object::LogicalUnit { u64::from(EXPORTED_LUN) } else { u64::MAX };
-
-        let mut request = vec![0; length];
-        let mut put = |at: usize, bytes: &[u8]| request[at..][..bytes.len()].copy_from_slice(bytes);
-        put(0, &(object as u32).to_ne_bytes());
-        put(4, &(operation as u32).to_ne_bytes());
-        put(8, b"iscsi");
-        put(72, &(length as u32).to_ne_bytes());
-        put(76, &target.to_ne_bytes());
-        put(88, &lun.to_ne_bytes());
-        put(HEADER_BYTES, parameters.as_bytes());
-
+    fn send_request(&self, object: Object, operation: Operation, parameters: &str) -> io::Result<()> {
+        let request = encode_request(object, operation, parameters);
         let mut stream = self.connect()?;
         stream.write_all(&request)?;
         let mut response = [0; 8];
@@ -125,6 +112,25 @@ impl Setup {
 
         UnixStream::connect(&socket)
     }
+}
+
+/// Encodes a request: its header, and the parameters with a final zero byte.
+fn encode_request(object: Object, operation: Operation, parameters: &str) -> Vec<u8> {
+    let length = HEADER_BYTES + parameters.len() + 1;
+    let target: i32 = if (object, operation) == (Object::Account, Operation::New) { -1 } else { 1 };
+    let lun = if object == Object::LogicalUnit { u64::from(EXPORTED_LUN) } else { u64::MAX };
+
+    // The offsets are those of `mode`, `op`, `lld`, `len`, `tid` and `lun` in `struct tgtadm_req`.
+    let mut request = vec![0; length];
+    let mut put = |at: usize, bytes: &[u8]| request[at..][..bytes.len()].copy_from_slice(bytes);
+    put(0, &(object as u32).to_ne_bytes());
+    put(4, &(operation as u32).to_ne_bytes());
+    put(8, b"iscsi");
+    put(72, &(length as u32).to_ne_bytes());
+    put(76, &target.to_ne_bytes());
+    put(88, &lun.to_ne_bytes());
+    put(HEADER_BYTES, parameters.as_bytes());
+    request
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -164,7 +170,8 @@ pub fn run(setup: &Setup) -> io::Result<()> {
         (Object::Target, Operation::Bind, "initiator-address=ALL".to_owned()),
     ];
 
-    steps
-        .iter()
-        .try_for_each(|(object, operation, parameters)| setup.request(*object, *operation, parameters))
+    for (object, operation, parameters) in steps {
+        setup.send_request(object, operation, &parameters)?;
+    }
+    Ok(())
 }

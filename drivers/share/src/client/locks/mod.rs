@@ -68,6 +68,13 @@ pub enum Call {
     Flock,
 }
 
+/// The result of one attempt to take a lock.
+struct Outcome {
+    is_granted: bool,
+    /// The attempt has reserved the file for this node.
+    is_reserved: bool,
+}
+
 pub struct Locks {
     table: Arc<Mutex<Table>>,
     /// When the lease was last renewed; `None` if this node has no locks.
@@ -155,19 +162,22 @@ impl Locks {
         detached(async move { turn.table.write(inode, offset, &bytes).await }).await.map_err(errno)
     }
 
-    /// Tries to take a lock. Returns whether it was granted, and whether the file has just been reserved for
-    /// this node.
-    async fn try_lock(&self, file: nfs_fh3, lock: Lock, kind: Kind, reserves: bool) -> Result<(bool, bool)> {
+    /// Tries to take a lock. If `reserves`, it first reserves the file for this node.
+    async fn try_lock(&self, file: nfs_fh3, lock: Lock, kind: Kind, reserves: bool) -> Result<Outcome> {
         let mut turn = self.turn().await;
         let attempt = async move {
             let reserves = reserves && !turn.table.has_holder(lock.inode, NODE);
-            let range = Range { first: NODE_BYTE, last: NODE_BYTE };
-            if reserves
-                && !turn.table.lock(&file, Lock { owner: NODE, range, ..lock }, Kind::Exclusive).await?
-            {
-                return Ok((false, false));
+            if reserves {
+                let range = Range { first: NODE_BYTE, last: NODE_BYTE };
+                let reservation = Lock { owner: NODE, range, ..lock };
+                let is_reserved = turn.table.lock(&file, reservation, Kind::Exclusive).await?;
+                if !is_reserved {
+                    return Ok(Outcome { is_granted: false, is_reserved: false });
+                }
             }
-            Ok((turn.table.lock(&file, lock, kind).await?, reserves))
+
+            let is_granted = turn.table.lock(&file, lock, kind).await?;
+            Ok(Outcome { is_granted, is_reserved: reserves })
         };
         detached(attempt).await.map_err(errno)
     }
@@ -179,8 +189,8 @@ impl Share {
         self.flush(lock.inode).await;
         let is_wal_index = self.inodes().note_lock(lock.inode);
         let reserves = is_wal_index && lock.range.last < NODE_BYTE;
-        let (is_granted, is_reserved) =
-            self.locks.try_lock(self.handle(lock.inode).await?, lock, kind, reserves).await?;
+        let file = self.handle(lock.inode).await?;
+        let Outcome { is_granted, is_reserved } = self.locks.try_lock(file, lock, kind, reserves).await?;
 
         // Drop cached content, because until now another node may have changed the file, or an SQLite
         // database and its log.
@@ -219,8 +229,11 @@ impl Share {
             if is_upgrade && call == Call::Flock {
                 // Release the shared lock before upgrading it, as flock(2) does.
                 self.unlock(lock).await?;
-            } else if is_upgrade && refused_at.get_or_insert_with(Instant::now).elapsed() >= UPGRADE_WAIT {
-                return Err(Errno::DEADLK);
+            } else if is_upgrade {
+                let first_refused_at = *refused_at.get_or_insert_with(Instant::now);
+                if first_refused_at.elapsed() >= UPGRADE_WAIT {
+                    return Err(Errno::DEADLK);
+                }
             }
 
             tokio::select! {
@@ -267,6 +280,7 @@ impl Share {
             }
         }
 
+        // The reservation ends with the last lock of this node.
         if matches!(turn.table.owners(inode)[..], [(NODE, _)]) {
             turn.table.release(inode, NODE).await;
         }

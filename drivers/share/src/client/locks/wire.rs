@@ -23,6 +23,24 @@ pub struct Owner {
     pub number: u64,
 }
 
+/// The numbers of operations (`nfs_opnum4`).
+enum Opcode {
+    Close = 4,
+    GetAttr = 9,
+    Lock = 12,
+    LockTest = 13,
+    Unlock = 14,
+    Open = 18,
+    PutFileHandle = 22,
+    Write = 38,
+    ExchangeId = 42,
+    CreateSession = 43,
+    DestroySession = 44,
+    Sequence = 53,
+    DestroyClientId = 57,
+    ReclaimComplete = 58,
+}
+
 /// The operations of one COMPOUND call.
 #[derive(Default)]
 pub struct Operations {
@@ -31,9 +49,9 @@ pub struct Operations {
 }
 
 impl Operations {
-    fn operation(mut self, number: u32) -> Self {
+    fn operation(mut self, opcode: Opcode) -> Self {
         self.count += 1;
-        self.words(&[number])
+        self.words(&[opcode as u32])
     }
 
     fn words(mut self, words: &[u32]) -> Self {
@@ -67,18 +85,21 @@ impl Operations {
     /// Encodes the call's arguments. With a `session`, a SEQUENCE operation for the session's only slot comes first.
     pub fn compound(&self, session: Option<(&SessionId, u32)>) -> Vec<u8> {
         const MINOR_VERSION: u32 = 1;
-        let mut all = Self::default().words(&[0, MINOR_VERSION, self.count + u32::from(session.is_some())]);
+        const EMPTY_TAG: u32 = 0;
+
+        let count = self.count + u32::from(session.is_some());
+        let mut call = Self::default().words(&[EMPTY_TAG, MINOR_VERSION, count]);
         if let Some((id, sequence)) = session {
             // Have the server cache the reply, in case the call is repeated.
-            all = all.operation(53).fixed(id).words(&[sequence, 0, 0, 1]);
+            call = call.operation(Opcode::Sequence).fixed(id).words(&[sequence, 0, 0, 1]);
         }
-        all.fixed(&self.bytes).bytes
+        call.fixed(&self.bytes).bytes
     }
 
     pub fn exchange_id(name: u64) -> Self {
         const NO_PNFS: u32 = 0x1_0000;
         Self::default()
-            .operation(42)
+            .operation(Opcode::ExchangeId)
             .long(name)
             .opaque(format!("scp-{name:x}").as_bytes())
             .words(&[NO_PNFS, 0, 0])
@@ -88,43 +109,52 @@ impl Operations {
         // Channel attributes: padding; sizes of request, reply and cached reply; operations; slots; no RDMA.
         let channel = [0, TRANSFER_BYTES_MAX + 4096, 4096, 4096, 8, 1, 0];
         let without_callbacks = [0x4000_0000, 1, 0];
-        let start = Self::default().operation(43).long(client).words(&[sequence, 0]);
+        let start = Self::default().operation(Opcode::CreateSession).long(client).words(&[sequence, 0]);
         start.words(&channel).words(&channel).words(&without_callbacks)
     }
 
     pub fn destroy_session(id: &SessionId) -> Self {
-        Self::default().operation(44).fixed(id)
+        Self::default().operation(Opcode::DestroySession).fixed(id)
     }
 
     pub fn destroy_client(client: u64) -> Self {
-        Self::default().operation(57).long(client)
+        Self::default().operation(Opcode::DestroyClientId).long(client)
     }
 
     pub fn reclaim_complete() -> Self {
-        Self::default().operation(58).words(&[0])
+        Self::default().operation(Opcode::ReclaimComplete).words(&[0])
     }
 
     /// Starts a call on a file. Ganesha's NFS 3 and NFS 4 handles differ only in padding; their fifth byte is
     /// the length of the rest.
     pub fn on(file: &nfs_fh3) -> Self {
         let unpadded = file.data.get(4).and_then(|length| file.data.get(..5 + usize::from(*length)));
-        Self::default().operation(22).opaque(unpadded.unwrap_or(&file.data))
+        Self::default().operation(Opcode::PutFileHandle).opaque(unpadded.unwrap_or(&file.data))
     }
 
     pub fn open(self, owner: Owner, may_write: bool, reclaims: bool) -> Self {
         const NO_DELEGATION: u32 = 0x400;
-        let access = if may_write { 3 } else { 1 };
-        let claim: &[u32] = if reclaims { &[1, 0] } else { &[4] };
-        self.operation(18).words(&[0, access | NO_DELEGATION, 0]).owner(owner).words(&[0]).words(claim)
+        const ACCESS_READ: u32 = 1;
+        const ACCESS_BOTH: u32 = 3;
+        const CLAIM_PREVIOUS: u32 = 1;
+        const CLAIM_FILE_HANDLE: u32 = 4;
+
+        let access = if may_write { ACCESS_BOTH } else { ACCESS_READ };
+        let claim: &[u32] = if reclaims { &[CLAIM_PREVIOUS, 0] } else { &[CLAIM_FILE_HANDLE] };
+        self.operation(Opcode::Open)
+            .words(&[0, access | NO_DELEGATION, 0])
+            .owner(owner)
+            .words(&[0])
+            .words(claim)
     }
 
     pub fn close(self, open: &StateId) -> Self {
-        self.operation(4).words(&[0]).fixed(open)
+        self.operation(Opcode::Close).words(&[0]).fixed(open)
     }
 
     /// Starts a LOCK operation, which [`Self::for_new_owner`] or [`Self::for_known_owner`] must complete.
     pub fn lock(self, range: Range, kind: Kind, reclaims: bool) -> Self {
-        self.operation(12).words(&[kind_number(kind), reclaims.into()]).range(range)
+        self.operation(Opcode::Lock).words(&[kind_number(kind), reclaims.into()]).range(range)
     }
 
     pub fn for_new_owner(self, owner: Owner, open: &StateId) -> Self {
@@ -136,20 +166,23 @@ impl Operations {
     }
 
     pub fn test(self, owner: Owner, range: Range, kind: Kind) -> Self {
-        self.operation(13).words(&[kind_number(kind)]).range(range).owner(owner)
+        self.operation(Opcode::LockTest).words(&[kind_number(kind)]).range(range).owner(owner)
     }
 
     pub fn unlock(self, locks: &StateId, range: Range) -> Self {
-        self.operation(14).words(&[kind_number(Kind::Exclusive), 0]).fixed(locks).range(range)
+        self.operation(Opcode::Unlock).words(&[kind_number(Kind::Exclusive), 0]).fixed(locks).range(range)
     }
 
     pub fn write_durably(self, open: &StateId, offset: u64, bytes: &[u8]) -> Self {
-        self.operation(38).fixed(open).long(offset).words(&[2]).opaque(bytes)
+        const FILE_SYNC: u32 = 2;
+        self.operation(Opcode::Write).fixed(open).long(offset).words(&[FILE_SYNC]).opaque(bytes)
     }
 
     /// Adds a GETATTR for the change attribute, whose value differs after each change of the file.
     pub fn and_change(self) -> Self {
-        self.operation(9).words(&[1, 1 << 3])
+        const CHANGE: u32 = 1 << 3;
+        // The attributes are requested in a bitmap of one word.
+        self.operation(Opcode::GetAttr).words(&[1, CHANGE])
     }
 }
 
@@ -200,11 +233,14 @@ impl Results {
 
     /// Advances past [`Operations::on`].
     pub fn of_file(&mut self) -> Option<&mut Self> {
-        self.advance().and(self.advance()).map(|_| self)
+        let put_file_handle = self.advance();
+        let next_operation = self.advance();
+        put_file_handle.and(next_operation).map(|_| self)
     }
 
     pub fn state_id(&mut self) -> Option<StateId> {
         let mut id: StateId = self.fixed()?;
+        // The first four bytes are the sequence number.
         id[..4].fill(0);
         Some(id)
     }
@@ -216,7 +252,10 @@ impl Results {
         let [kind] = self.words()?;
         // Ganesha gives the length 0 for a lock to the end of the file.
         let last = first.saturating_add(length.wrapping_sub(1)).min(Range::ALL.last);
-        Some((Range { first, last }, if kind % 2 == 1 { Kind::Shared } else { Kind::Exclusive }))
+
+        // 1 and 3 are read locks, without and with waiting.
+        let kind = if kind % 2 == 1 { Kind::Shared } else { Kind::Exclusive };
+        Some((Range { first, last }, kind))
     }
 
     /// Returns the file's change attribute. [`Operations::and_change`] must have been the call's last operation.

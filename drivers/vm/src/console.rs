@@ -113,7 +113,7 @@ fn open_hub(guest: UnixStream) -> Seat {
     let to_viewers = output.clone();
     tokio::spawn(async move {
         let (mut from_guest, mut to_guest) = guest.into_split();
-        let listen = async move {
+        let read_output = async move {
             let mut block = vec![0u8; BLOCK_BYTES];
             while let Ok(count @ 1..) = from_guest.read(&mut block).await {
                 // Having no receiver is not an error: the last viewer is just leaving.
@@ -121,14 +121,14 @@ fn open_hub(guest: UnixStream) -> Seat {
             }
         };
 
-        let talk = async move {
+        let write_input = async move {
             while let Some(bytes) = typed.recv().await {
                 if to_guest.write_all(&bytes).await.is_err() {
                     return;
                 }
             }
         };
-        tokio::select! { () = listen => {} () = talk => {} }
+        tokio::select! { () = read_output => {} () = write_input => {} }
     });
     Seat { input, output }
 }
@@ -136,7 +136,7 @@ fn open_hub(guest: UnixStream) -> Seat {
 /// Serves one viewer until it or the guest leaves.
 async fn view(viewer: ConsoleStream, input: mpsc::Sender<Bytes>, mut output: broadcast::Receiver<Bytes>) {
     let (mut from_viewer, mut to_viewer) = tokio::io::split(viewer);
-    let show = async move {
+    let write_output = async move {
         loop {
             let written = match output.recv().await {
                 Ok(bytes) => to_viewer.write_all(&bytes).await,
@@ -153,7 +153,7 @@ async fn view(viewer: ConsoleStream, input: mpsc::Sender<Bytes>, mut output: bro
         }
     };
 
-    let hear = async move {
+    let read_input = async move {
         let mut block = vec![0u8; BLOCK_BYTES];
         while let Ok(count @ 1..) = from_viewer.read(&mut block).await {
             if input.send(Bytes::copy_from_slice(&block[..count])).await.is_err() {
@@ -161,7 +161,7 @@ async fn view(viewer: ConsoleStream, input: mpsc::Sender<Bytes>, mut output: bro
             }
         }
     };
-    tokio::select! { () = show => {} () = hear => {} }
+    tokio::select! { () = write_output => {} () = read_input => {} }
 }
 
 /// The end of a log that virtlogd rotates (`log`, `log.0`, `log.1`, …), at most `bytes_max` long.

@@ -37,20 +37,30 @@ pub fn close_to_others(path: &Path) -> io::Result<()> {
 /// Makes a base file of several guests readable by root and QEMU's group, and writable by nobody. If that
 /// group does not exist, QEMU's user is unknown, and everybody may read the file.
 pub fn share_with_qemu(path: &Path) -> io::Result<()> {
-    fs::set_permissions(path, fs::Permissions::from_mode(if give_to_qemu(path) { 0o440 } else { 0o444 }))
+    let is_given = give_to_qemu(path);
+    let mode = if is_given { 0o440 } else { 0o444 };
+    fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }
 
 /// Lets QEMU create a socket in a directory.
 pub fn open_to_qemu(dir: &Path) -> io::Result<()> {
-    fs::set_permissions(dir, fs::Permissions::from_mode(if give_to_qemu(dir) { 0o730 } else { 0o733 }))
+    let is_given = give_to_qemu(dir);
+    let mode = if is_given { 0o730 } else { 0o733 };
+    fs::set_permissions(dir, fs::Permissions::from_mode(mode))
 }
 
 /// Gives the path to QEMU's group, and returns whether that succeeded.
 fn give_to_qemu(path: &Path) -> bool {
-    let known = fs::read_to_string("/etc/group").unwrap_or_default();
-    let mut groups = known.lines().map(|line| line.split(':').collect::<Vec<_>>());
-    let group = groups.find(|words| words[0] == QEMU_GROUP).and_then(|words| words.get(2)?.parse().ok());
-    group.is_some() && chown(path, None, group).is_ok()
+    let Some(group) = qemu_group_id() else { return false };
+    chown(path, None, Some(group)).is_ok()
+}
+
+fn qemu_group_id() -> Option<u32> {
+    // Each line is `NAME:PASSWORD:ID:MEMBERS`.
+    let text = fs::read_to_string("/etc/group").ok()?;
+    let mut groups = text.lines().map(|line| line.split(':').collect::<Vec<_>>());
+    let fields = groups.find(|fields| fields[0] == QEMU_GROUP)?;
+    fields.get(2)?.parse().ok()
 }
 
 /// Path of the overlay of a VM whose disk is not a volume, for the epoch of its placement.
@@ -61,7 +71,7 @@ pub fn overlay_of(vms: &Path, vm: VmId, epoch: Epoch) -> PathBuf {
 /// Links the base file next to the overlay. The link is replaced if the image was repaired since, so that the
 /// next start uses the intact file.
 pub fn link_base(base: &Path, link: &Path) -> io::Result<()> {
-    let present = match (fs::metadata(base), fs::metadata(link)) {
+    let is_current = match (fs::metadata(base), fs::metadata(link)) {
         (Ok(base), Ok(link)) => (base.dev(), base.ino()) == (link.dev(), link.ino()),
         // The image was removed from this node; the instance has its own link.
         (Err(error), Ok(_)) if error.kind() == io::ErrorKind::NotFound => true,
@@ -69,17 +79,17 @@ pub fn link_base(base: &Path, link: &Path) -> io::Result<()> {
         (Ok(_), Err(_)) => false,
     };
 
-    if present {
+    if is_current {
         return Ok(());
     }
     if let Some(encrypted) = EncryptedFile::at(base) {
         return encrypted.link(link);
     }
 
-    let half = link.with_extension("new");
-    ignore_missing(fs::remove_file(&half))?;
-    fs::hard_link(base, &half)?;
-    fs::rename(&half, link)?;
+    let temporary = link.with_extension("new");
+    ignore_missing(fs::remove_file(&temporary))?;
+    fs::hard_link(base, &temporary)?;
+    fs::rename(&temporary, link)?;
     sync_dir(link.parent().expect("a base link is in a directory"))
 }
 

@@ -36,7 +36,7 @@ use quick_xml::{Writer, events::BytesText};
 use scp_model::{
     Digest, ResourceId, VmId,
     image::ImageFormat,
-    op::{Card, EnsureVm, Root, RootDisk},
+    op::{EnsureVm, Root, RootDisk},
     vm::hardware::{Clock, DiskBus, NicModel},
 };
 use sha2::{Digest as _, Sha256};
@@ -176,32 +176,12 @@ fn machine(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) ->
 }
 
 fn devices(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) -> io::Result<()> {
-    let mut overlay = vec![("name", "qemu"), ("type", "qcow2")];
-    overlay.extend(match server.cache {
-        DiskCache::Direct => [("cache", "none"), ("io", "native")],
-        DiskCache::Writeback => [("cache", "writeback"), ("io", "threads")],
-    });
-    overlay.extend([("error_policy", "stop"), ("discard", "unmap")]);
-
-    let bus = order.devices.hardware.disk_bus;
-    let root = hardware::target(bus, 'a');
-    match &order.root {
-        Root::Local(local) => {
-            disk(xml, paths.overlay, &overlay, &root, |xml: &mut Xml| backing(xml, local, paths.base))?;
-        }
-        Root::Volume(disk) => volume(xml, paths.volumes, disk.volume, &root)?,
-    }
-
-    let seed = [("name", "qemu"), ("type", "raw")];
-    disk(xml, paths.seed, &seed, "vdb", |xml: &mut Xml| leaf(xml, "readonly", &[]))?;
-
-    for (disk, target) in order.volumes.iter().zip(further_targets(bus)) {
-        volume(xml, paths.volumes, disk.volume, &target)?;
-    }
+    disks(xml, order, paths, server.cache)?;
     hardware::devices(xml, order, paths.cd)?;
     leaf(xml, "controller", &[("type", "pci"), ("index", "0"), ("model", "pcie-root")])?;
 
-    for _ in 0..OTHER_DEVICES + order.volumes.len() + order.cards.len().max(1) + SPARE_PORTS {
+    let pci_ports = OTHER_DEVICES + order.volumes.len() + order.cards.len().max(1) + SPARE_PORTS;
+    for _ in 0..pci_ports {
         leaf(xml, "controller", &[("type", "pci"), ("model", "pcie-root-port")])?;
     }
 
@@ -225,6 +205,33 @@ fn devices(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) ->
     leaf(xml, "panic", &[("model", "isa")])
 }
 
+/// Writes the root disk, the seed and the other volumes.
+fn disks(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, cache: DiskCache) -> io::Result<()> {
+    let mut overlay = vec![("name", "qemu"), ("type", "qcow2")];
+    overlay.extend(match cache {
+        DiskCache::Direct => [("cache", "none"), ("io", "native")],
+        DiskCache::Writeback => [("cache", "writeback"), ("io", "threads")],
+    });
+    overlay.extend([("error_policy", "stop"), ("discard", "unmap")]);
+
+    let bus = order.devices.hardware.disk_bus;
+    let root = hardware::target(bus, 'a');
+    match &order.root {
+        Root::Local(local) => {
+            disk(xml, paths.overlay, &overlay, &root, |xml: &mut Xml| backing(xml, local, paths.base))?;
+        }
+        Root::Volume(disk) => volume(xml, paths.volumes, disk.volume, &root)?,
+    }
+
+    let seed = [("name", "qemu"), ("type", "raw")];
+    disk(xml, paths.seed, &seed, "vdb", |xml: &mut Xml| leaf(xml, "readonly", &[]))?;
+
+    for (disk, target) in order.volumes.iter().zip(further_targets(bus)) {
+        volume(xml, paths.volumes, disk.volume, &target)?;
+    }
+    Ok(())
+}
+
 fn agent_channel(xml: &mut Xml) -> io::Result<()> {
     node(xml, "controller", &[("type", "virtio-serial"), ("index", "0")], |xml| {
         leaf(xml, "address", &[("type", "pci"), ("bus", "0x00"), ("slot", "0x10"), ("function", "0x0")])
@@ -243,12 +250,12 @@ fn network_cards(xml: &mut Xml, order: &EnsureVm, taps: &[Tap]) -> io::Result<()
         });
     }
 
-    let tap_of = |card: &Card| taps.iter().find(|tap| tap.port == card.port);
-    order
-        .cards
-        .iter()
-        .filter_map(|card| Some((card, tap_of(card)?)))
-        .try_for_each(|(card, tap)| network_card(xml, &mac_text(card.mac), &tap.name, model, Some(tap.mtu)))
+    for card in &order.cards {
+        if let Some(tap) = taps.iter().find(|tap| tap.port == card.port) {
+            network_card(xml, &mac_text(card.mac), &tap.name, model, Some(tap.mtu))?;
+        }
+    }
+    Ok(())
 }
 
 fn network_card(xml: &mut Xml, mac: &str, tap: &str, model: NicModel, mtu: Option<u32>) -> io::Result<()> {
@@ -374,7 +381,7 @@ pub(crate) mod tests {
     use scp_model::{
         Epoch, ImageId, Name, Resources, Timestamp,
         image::Firmware,
-        op::{Seed, VolumeDisk},
+        op::{Card, Seed, VolumeDisk},
     };
 
     use super::*;

@@ -88,7 +88,7 @@ impl Instance {
         })
     }
 
-    fn say(&mut self, bytes: &[u8]) {
+    fn print(&mut self, bytes: &[u8]) {
         self.log.extend_from_slice(bytes);
         let over = self.log.len().saturating_sub(LOG_BYTES_MAX);
         self.log.drain(..over);
@@ -119,10 +119,12 @@ struct Server {
 }
 
 impl Server {
-    fn tell(&mut self, fact: Fact) {
+    fn notify(&mut self, fact: Fact) {
         self.watchers.retain(|watcher| !watcher.is_closed());
         if !self.faults.lose_events {
-            self.watchers.iter().for_each(|watcher| drop(watcher.try_send(fact.clone())));
+            for watcher in &self.watchers {
+                let _ = watcher.try_send(fact.clone());
+            }
         }
     }
 
@@ -133,19 +135,22 @@ impl Server {
             self.ended.insert((vm, instance.record.epoch));
             self.changes += 1;
             let fact = instance.fact();
-            self.tell(fact);
+            self.notify(fact);
         }
     }
 
     fn forget(&mut self, vm: VmId) {
-        if let Some(instance) = self.instances.remove(&vm).filter(|instance| instance.off.is_none()) {
+        let removed = self.instances.remove(&vm);
+        if let Some(instance) = removed
+            && instance.off.is_none()
+        {
             self.ended.insert((vm, instance.record.epoch));
         }
         self.changes += 1;
     }
 
     /// Emulates the one-sector guest's reaction to a key; see [`crate::suite`].
-    fn key(&mut self, vm: VmId, key: u8) {
+    fn press_key(&mut self, vm: VmId, key: u8) {
         let Some(instance) = self.instances.get_mut(&vm).filter(|instance| instance.off.is_none()) else {
             return;
         };
@@ -153,10 +158,10 @@ impl Server {
         match key {
             b'q' => self.end(vm, Off::InOrder),
             b'p' => {
-                instance.say(b"panic\r\n");
+                instance.print(b"panic\r\n");
                 self.end(vm, Off::Otherwise);
             }
-            _ => instance.say(&[key]),
+            _ => instance.print(&[key]),
         }
     }
 }
@@ -191,10 +196,10 @@ impl Engine {
     pub fn lose_power(&self) {
         let mut guard = self.lock();
         let server = &mut *guard;
-        server.instances.values_mut().filter(|instance| instance.off.is_none()).for_each(|instance| {
+        for instance in server.instances.values_mut().filter(|instance| instance.off.is_none()) {
             instance.end(Off::Otherwise);
             server.ended.insert((instance.record.vm, instance.record.epoch));
-        });
+        }
         server.changes += 1;
         server.watchers.clear();
     }
@@ -251,7 +256,7 @@ impl Fake {
     }
 
     /// Applies the injected faults before a call does anything.
-    async fn meet_faults(&self, doing: &str) -> Result<(), DriverError> {
+    async fn inject_faults(&self, doing: &str) -> Result<(), DriverError> {
         let op_ms = self.engine.lock().faults.op_ms;
         if op_ms > 0 {
             tokio::time::sleep(Duration::from_millis(op_ms)).await;
@@ -263,6 +268,13 @@ impl Fake {
         }
 
         server.faults.fail_next.pop_front().map_or(Ok(()), Err)
+    }
+
+    fn refuse_orphan(&self, vm: VmId) -> Result<(), DriverError> {
+        if self.engine.is_planted(&domain_name(vm)) {
+            return Err(DriverError::terminal("carrying out an op", "an orphan has this VM's name"));
+        }
+        Ok(())
     }
 
     fn ensure(&self, order: &EnsureVm) -> Result<Vec<Fact>, DriverError> {
@@ -296,7 +308,7 @@ impl Fake {
 
         if instance.off.is_some() {
             instance.record.reboots = instance.record.reboots.max(order.reboots);
-            begin(&mut server, vm, now);
+            start_guest(&mut server, vm, now);
         } else {
             instance.record.power = Power::Running;
         }
@@ -305,24 +317,29 @@ impl Fake {
             instance.is_paused = order.is_paused;
         }
 
-        Ok(told(&server, vm))
+        Ok(facts_of(&server, vm))
     }
 
     fn stop(&self, vm: VmId, epoch: Epoch, generation: u64) -> Result<Vec<Fact>, DriverError> {
         let mut server = self.engine.lock();
-        if let Some(instance) = own(&mut server, "stopping", vm, epoch)? {
+        if let Some(instance) = unfenced_instance(&mut server, "stopping", vm, epoch)? {
             instance.record.generation = instance.record.generation.max(generation);
             instance.record.power = Power::Stopped;
-            press(&mut server, vm);
+            press_power_button(&mut server, vm);
         }
-        Ok(told(&server, vm))
+        Ok(facts_of(&server, vm))
     }
 
-    fn reboot(&self, order: (VmId, Epoch, u64, u64)) -> Result<Vec<Fact>, DriverError> {
-        let (vm, epoch, generation, reboots) = order;
+    fn reboot(
+        &self,
+        vm: VmId,
+        epoch: Epoch,
+        generation: u64,
+        reboots: u64,
+    ) -> Result<Vec<Fact>, DriverError> {
         let now = (self.clock)();
         let mut server = self.engine.lock();
-        if let Some(instance) = own(&mut server, "rebooting", vm, epoch)? {
+        if let Some(instance) = unfenced_instance(&mut server, "rebooting", vm, epoch)? {
             instance.record.generation = instance.record.generation.max(generation);
             let due = instance.record.reboots < reboots;
             let running = instance.off.is_none();
@@ -332,22 +349,22 @@ impl Fake {
 
             if due && running {
                 instance.record.power = Power::Rebooting;
-                press(&mut server, vm);
-                let off = told(&server, vm);
-                begin(&mut server, vm, now);
-                return Ok(crate::record::rebooted(&off, told(&server, vm)));
+                press_power_button(&mut server, vm);
+                let off = facts_of(&server, vm);
+                start_guest(&mut server, vm, now);
+                return Ok(crate::record::rebooted(&off, facts_of(&server, vm)));
             }
         }
 
-        Ok(told(&server, vm))
+        Ok(facts_of(&server, vm))
     }
 
     fn remove(&self, vm: VmId, epoch: Epoch) -> Result<Vec<Fact>, DriverError> {
         let mut server = self.engine.lock();
-        if own(&mut server, "removing", vm, epoch)?.is_some() {
+        if unfenced_instance(&mut server, "removing", vm, epoch)?.is_some() {
             server.forget(vm);
         }
-        Ok(told(&server, vm))
+        Ok(facts_of(&server, vm))
     }
 }
 
@@ -367,7 +384,7 @@ fn own<'a>(
     }
 }
 
-fn begin(server: &mut Server, vm: VmId, now: Timestamp) {
+fn start_guest(server: &mut Server, vm: VmId, now: Timestamp) {
     *server.starts.entry(vm).or_default() += 1;
     server.changes += 1;
 
@@ -379,7 +396,7 @@ fn begin(server: &mut Server, vm: VmId, now: Timestamp) {
     // Make the start time strictly later than the previous one, even if the clock has not advanced.
     let before = instance.record.started_at.map_or(0, |at| at.0 + 1);
     instance.record.started_at = Some(Timestamp(now.0.max(before)));
-    instance.say(b"up\r\n");
+    instance.print(b"up\r\n");
 
     if crashes {
         server.end(vm, Off::Otherwise);
@@ -387,37 +404,41 @@ fn begin(server: &mut Server, vm: VmId, now: Timestamp) {
 }
 
 /// Presses the power button, and forces off a guest that ignores it. A fake guest needs no grace period.
-fn press(server: &mut Server, vm: VmId) {
+fn press_power_button(server: &mut Server, vm: VmId) {
     let instance = server.instances.get_mut(&vm).expect("the caller has just looked at it");
     if instance.off.is_none() && !instance.stubborn {
-        instance.say(b"bye\r\n");
+        instance.print(b"bye\r\n");
     }
     let off = if instance.stubborn { Off::Forced } else { Off::InOrder };
     server.end(vm, off);
 }
 
-fn told(server: &Server, vm: VmId) -> Vec<Fact> {
+fn facts_of(server: &Server, vm: VmId) -> Vec<Fact> {
     vec![server.instances.get(&vm).map_or(Fact::VmGone { vm }, Instance::fact)]
 }
 
 #[async_trait]
 impl Driver for Fake {
     async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
-        self.meet_faults("carrying out an op").await?;
-        let foreign = |vm: VmId| match self.engine.is_planted(&domain_name(vm)) {
-            true => Err(DriverError::terminal("carrying out an op", "an orphan has this VM's name")),
-            false => Ok(()),
-        };
+        self.inject_faults("carrying out an op").await?;
 
         match op {
-            Op::EnsureVm(order) => foreign(order.vm).and_then(|()| self.ensure(order)),
+            Op::EnsureVm(order) => {
+                self.refuse_orphan(order.vm)?;
+                self.ensure(order)
+            }
             Op::StopVm { vm, epoch, generation, .. } => {
-                foreign(*vm).and_then(|()| self.stop(*vm, *epoch, *generation))
+                self.refuse_orphan(*vm)?;
+                self.stop(*vm, *epoch, *generation)
             }
             Op::RebootVm { vm, epoch, generation, reboots, .. } => {
-                foreign(*vm).and_then(|()| self.reboot((*vm, *epoch, *generation, *reboots)))
+                self.refuse_orphan(*vm)?;
+                self.reboot(*vm, *epoch, *generation, *reboots)
             }
-            Op::RemoveVm { vm, epoch } => foreign(*vm).and_then(|()| self.remove(*vm, *epoch)),
+            Op::RemoveVm { vm, epoch } => {
+                self.refuse_orphan(*vm)?;
+                self.remove(*vm, *epoch)
+            }
             Op::EnsureImage(_)
             | Op::RemoveImage { .. }
             | Op::EnsureReplica(_)
@@ -434,7 +455,7 @@ impl Driver for Fake {
     }
 
     async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
-        self.meet_faults("looking at the VMs").await?;
+        self.inject_faults("looking at the VMs").await?;
         let server = self.engine.lock();
         let orphan = |name: &String| Fact::Orphan(Orphan { name: name.clone(), detail: "planted".into() });
         let orphans = server.foreign.iter().map(orphan);
@@ -484,7 +505,7 @@ impl Hypervisor for Fake {
 /// Serves one viewer until it or the guest leaves.
 async fn view(engine: Engine, vm: VmId, viewer: ConsoleStream, mut output: broadcast::Receiver<Bytes>) {
     let (mut from_viewer, mut to_viewer) = tokio::io::split(viewer);
-    let show = async move {
+    let write_output = async move {
         while let Ok(bytes) = output.recv().await {
             if to_viewer.write_all(&bytes).await.is_err() {
                 return;
@@ -492,11 +513,11 @@ async fn view(engine: Engine, vm: VmId, viewer: ConsoleStream, mut output: broad
         }
     };
 
-    let hear = async move {
+    let read_input = async move {
         let mut key = [0; 1];
         while let Ok(1) = from_viewer.read(&mut key).await {
-            engine.lock().key(vm, key[0]);
+            engine.lock().press_key(vm, key[0]);
         }
     };
-    tokio::select! { () = show => {} () = hear => {} }
+    tokio::select! { () = write_output => {} () = read_input => {} }
 }

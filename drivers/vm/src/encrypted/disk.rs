@@ -46,24 +46,24 @@ const UNCORRECTED: i32 = 4;
 pub(super) struct Disk {
     pub(super) id: Uuid,
     image: PathBuf,
-    at: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl Disk {
     pub(super) fn new(id: Uuid, dir: &Path, run: &Path) -> Self {
-        Self { id, image: dir.join(format!("{id}.disk")), at: run.join(id.to_string()) }
+        Self { id, image: dir.join(format!("{id}.disk")), mount_point: run.join(id.to_string()) }
     }
 
     pub(super) fn files_dir(&self) -> PathBuf {
-        self.at.join(FILES)
+        self.mount_point.join(FILES)
     }
 
     pub(super) fn temporary_dir(&self) -> PathBuf {
-        self.at.join("data/tmp")
+        self.mount_point.join("data/tmp")
     }
 
     pub(super) fn shredder(&self) -> Shredder {
-        Shredder(self.at.join("data/shredder"))
+        Shredder(self.mount_point.join("data/shredder"))
     }
 
     fn key_file(&self) -> PathBuf {
@@ -88,22 +88,22 @@ impl Disk {
     }
 
     pub(super) fn has_room(&self, bytes: u64) -> bool {
-        let free = rustix::fs::statvfs(&self.at);
+        let free = rustix::fs::statvfs(&self.mount_point);
         free.is_ok_and(|free| free.f_favail > 0 && free.f_bavail.saturating_mul(free.f_frsize) >= bytes)
     }
 
     /// Creates the key and then the image, so that no image is without its key.
     pub(super) fn create(&self, size_bytes: u64, keys: &Keyring) -> io::Result<()> {
         let dir = self.image.parent().expect("an image is in a directory");
-        let half = dir.join("disk.new");
+        let temporary = dir.join("disk.new");
         let create = || -> io::Result<()> {
             self.store_key(&VolumeKey::generate(), keys)?;
-            ignore_missing(fs::remove_file(&half))?;
-            let file = create_private(&half)?;
+            ignore_missing(fs::remove_file(&temporary))?;
+            let file = create_private(&temporary)?;
             file.set_len(size_bytes)?;
-            blocking::run(Command::new("mke2fs").args(MKFS_OPTIONS.split_whitespace()).arg(&half))?;
+            blocking::run(Command::new("mke2fs").args(MKFS_OPTIONS.split_whitespace()).arg(&temporary))?;
             file.sync_all()?;
-            fs::rename(&half, &self.image)?;
+            fs::rename(&temporary, &self.image)?;
             sync_dir(dir)?;
             sync_dir(&dir.join(".."))
         };
@@ -146,18 +146,18 @@ impl Disk {
 
     fn is_mounted(&self) -> bool {
         let device = |path: &Path| fs::metadata(path).map(|dir| dir.dev()).ok();
-        device(&self.at).is_some_and(|own| Some(own) != self.at.parent().and_then(device))
+        device(&self.mount_point).is_some_and(|own| Some(own) != self.mount_point.parent().and_then(device))
     }
 
     pub(super) fn open(&self, keys: &Keyring) -> io::Result<()> {
         let key = self.load_key(keys)?;
-        // The tools hold the image's lock, because they outlive a crash of `scpd`.
-        blocking::run(&mut self.tool("true"))?;
+        // Wait for the image's lock. The tools hold it, because they outlive a crash of `scpd`.
+        blocking::run(&mut self.locked_command("true"))?;
         if !self.is_mounted() {
             self.mount()?;
         }
 
-        let data = self.at.join("data");
+        let data = self.mount_point.join("data");
         make_dir(&data)?;
         fscrypt::unlock(&data, &key)?;
         make_private_dir(&self.temporary_dir())?;
@@ -165,7 +165,8 @@ impl Disk {
         make_dir(&self.files_dir())
     }
 
-    fn tool(&self, program: &str) -> Command {
+    /// Builds a command that runs `program` with the image's lock.
+    fn locked_command(&self, program: &str) -> Command {
         let mut command = Command::new("flock");
         command.arg(&self.image).arg(program);
         command
@@ -173,48 +174,52 @@ impl Disk {
 
     /// Repairs a file system that has had errors, unless another mount namespace still has it.
     fn check(&self) -> io::Result<()> {
-        if !blocking::run(Command::new("losetup").arg("--associated").arg(&self.image))?.trim().is_empty() {
+        let loop_devices = blocking::run(Command::new("losetup").arg("--associated").arg(&self.image))?;
+        if !loop_devices.trim().is_empty() {
             return Ok(());
         }
 
         // Any repair is safe, because each file is verified by its digest or by checksums.
-        let checked = blocking::output(self.tool("e2fsck").arg("-y").arg(&self.image), Limit::PROGRESS)?;
-        match checked.status.code().is_some_and(|code| code < UNCORRECTED) {
-            true => Ok(()),
-            false => Err(self.damaged(&format!("e2fsck: {}", checked.status))),
-        }
+        let checked =
+            blocking::output(self.locked_command("e2fsck").arg("-y").arg(&self.image), Limit::PROGRESS)?;
+        let is_sound = checked.status.code().is_some_and(|code| code < UNCORRECTED);
+        if is_sound { Ok(()) } else { Err(self.damaged(&format!("e2fsck: {}", checked.status))) }
     }
 
     fn mount(&self) -> io::Result<()> {
         self.check()?;
-        make_dir(&self.at)?;
+        make_dir(&self.mount_point)?;
         blocking::run(
-            self.tool("mount").args(["-t", "ext4", "-o", MOUNT_OPTIONS]).arg(&self.image).arg(&self.at),
+            self.locked_command("mount")
+                .args(["-t", "ext4", "-o", MOUNT_OPTIONS])
+                .arg(&self.image)
+                .arg(&self.mount_point),
         )?;
-        fs::set_permissions(&self.at, Permissions::from_mode(0o711))?;
+        fs::set_permissions(&self.mount_point, Permissions::from_mode(0o711))?;
 
         // Direct I/O keeps the ciphertext out of the page cache. Not every file system has it.
-        let device =
-            blocking::run(Command::new("findmnt").args(["-no", "SOURCE", "--mountpoint"]).arg(&self.at))?;
+        let device = blocking::run(
+            Command::new("findmnt").args(["-no", "SOURCE", "--mountpoint"]).arg(&self.mount_point),
+        )?;
         let _ = blocking::run(Command::new("losetup").args(["--direct-io=on", device.trim()]));
         Ok(())
     }
 
     pub(super) fn unmount(&self) -> io::Result<()> {
-        fscrypt::unmount(&self.at)
+        fscrypt::unmount(&self.mount_point)
     }
 
     /// Gives a file of this disk another name, durably.
     pub(super) fn link(&self, file: &Path, target: &Path) -> io::Result<()> {
-        let half = self.temporary_dir().join("link.new");
-        self.shredder().remove(&half)?;
-        fs::hard_link(file, &half)?;
-        self.shredder().rename(&half, target)?;
+        let temporary = self.temporary_dir().join("link.new");
+        self.shredder().remove(&temporary)?;
+        fs::hard_link(file, &temporary)?;
+        self.shredder().rename(&temporary, target)?;
 
         // A rename between two names of one file leaves both.
-        ignore_missing(fs::remove_file(&half))?;
+        ignore_missing(fs::remove_file(&temporary))?;
 
         // This also writes the metadata to its final place, while the server's disk is known to have space.
-        fscrypt::flush(&self.at)
+        fscrypt::flush(&self.mount_point)
     }
 }

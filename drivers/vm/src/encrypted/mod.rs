@@ -119,7 +119,10 @@ impl EncryptedFile {
         let target = fs::read_link(path).ok()?;
         let files =
             lock(&KNOWN).iter().filter_map(Weak::upgrade).find(|files| target.starts_with(&files.run))?;
-        let id = target.strip_prefix(&files.run).ok()?.iter().next()?.to_str()?.parse().ok()?;
+
+        // The target is `RUN/ID/data/files/NAME`.
+        let disk_dir = target.strip_prefix(&files.run).ok()?.iter().next()?;
+        let id = disk_dir.to_str()?.parse().ok()?;
         let disk = files.disk(id);
         disk.exists().then_some(Self { files, disk, target })
     }
@@ -215,17 +218,19 @@ impl EncryptedFiles {
     }
 
     fn require_space(&self, bytes: u64) -> io::Result<()> {
-        match fscrypt::free_bytes(&self.dir)? >= bytes.saturating_add(RESERVE_BYTES) {
-            true => Ok(()),
-            false => Err(io::ErrorKind::StorageFull.into()),
+        if fscrypt::free_bytes(&self.dir)? < bytes.saturating_add(RESERVE_BYTES) {
+            return Err(io::ErrorKind::StorageFull.into());
         }
+        Ok(())
     }
 
     /// Overwrites and frees the removed files at once if the server's disk is nearly full.
     pub fn make_room(&self) {
         if self.require_space(SWEEP_BELOW_BYTES).is_err() {
             // The periodic sweep reports a failure.
-            self.shredders().iter().for_each(|shredder| drop(shredder.sweep()));
+            for shredder in self.shredders() {
+                let _ = shredder.sweep();
+            }
         }
     }
 
@@ -314,7 +319,8 @@ impl EncryptedFiles {
             let own = Path::new(&disk.id.to_string()).join(disk::FILES).join(&name);
 
             let _turn = lock(&self.unfinished);
-            if !link_target(&usual_path)?.is_some_and(|target| target.ends_with(own)) {
+            let is_linked = link_target(&usual_path)?.is_some_and(|target| target.ends_with(own));
+            if !is_linked {
                 disk.shredder().remove(&disk.files_dir().join(name))?;
             }
         }

@@ -55,7 +55,7 @@ pub(super) struct Late {
     compute: watch::Sender<Compute>,
     is_probing: watch::Sender<bool>,
     found: OnceCell<Arc<dyn Hypervisor>>,
-    told: mpsc::Sender<Fact>,
+    event_sender: mpsc::Sender<Fact>,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
 }
 
@@ -88,7 +88,7 @@ impl Late {
     }
 
     fn new(open: Open, held: Held, compute: Compute) -> (Arc<Self>, watch::Receiver<Compute>) {
-        let (told, events) = mpsc::channel(EVENTS_MAX);
+        let (event_sender, events) = mpsc::channel(EVENTS_MAX);
         let (compute, follow) = watch::channel(compute);
         let late = Self {
             open,
@@ -96,7 +96,7 @@ impl Late {
             compute,
             is_probing: watch::Sender::new(false),
             found: OnceCell::new(),
-            told,
+            event_sender,
             events: Mutex::new(Some(events)),
         };
         (Arc::new(late), follow)
@@ -127,11 +127,11 @@ impl Late {
         tracing::info!(?compute, "the hypervisor of this server is there now");
 
         if let Some(mut events) = driver.events() {
-            let told = self.told.clone();
+            let event_sender = self.event_sender.clone();
             tokio::spawn(async move {
                 while let Some(fact) = events.recv().await {
                     // The event is only a hint, and is dropped if the queue is full.
-                    let _ = told.try_send(fact);
+                    let _ = event_sender.try_send(fact);
                 }
             });
         }
@@ -141,14 +141,14 @@ impl Late {
 
     /// Publishes the capabilities, and wakes the watchers only if they have changed.
     fn publish(&self, compute: Compute) {
-        self.compute.send_if_modified(|told| {
-            let news = *told != compute;
-            *told = compute;
-            news
+        self.compute.send_if_modified(|published| {
+            let has_changed = *published != compute;
+            *published = compute;
+            has_changed
         });
     }
 
-    async fn now(&self) -> Result<Arc<dyn Hypervisor>, DriverError> {
+    async fn current_driver(&self) -> Result<Arc<dyn Hypervisor>, DriverError> {
         match (self.found.get(), self.held) {
             (Some(found), _) => Ok(found.clone()),
             (None, Held::NoVms) => {
@@ -161,17 +161,22 @@ impl Late {
             }
         }
     }
+
+    /// Like [`Self::current_driver`], with the error type of consoles.
+    async fn console_driver(&self, vm: VmId) -> Result<Arc<dyn Hypervisor>, ConsoleError> {
+        self.current_driver().await.map_err(|error| ConsoleError::Failed { vm, why: error.to_string() })
+    }
 }
 
 #[async_trait]
 impl Driver for Late {
     async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
         self.is_probing.subscribe().wait_for(|is_probing| !is_probing).await.expect("self has the sender");
-        self.now().await?.carry_out(op).await
+        self.current_driver().await?.carry_out(op).await
     }
 
     async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
-        self.now().await?.observe().await
+        self.current_driver().await?.observe().await
     }
 
     fn events(&self) -> Option<mpsc::Receiver<Fact>> {
@@ -182,27 +187,23 @@ impl Driver for Late {
 #[async_trait]
 impl Hypervisor for Late {
     async fn console(&self, vm: VmId) -> Result<ConsoleStream, ConsoleError> {
-        let found = self.now().await;
-        found.map_err(|error| ConsoleError::Failed { vm, why: error.to_string() })?.console(vm).await
+        self.console_driver(vm).await?.console(vm).await
     }
 
     async fn screen(&self, vm: VmId) -> Result<tokio::net::UnixStream, ConsoleError> {
-        let found = self.now().await;
-        found.map_err(|error| ConsoleError::Failed { vm, why: error.to_string() })?.screen(vm).await
+        self.console_driver(vm).await?.screen(vm).await
     }
 
     async fn console_log(&self, vm: VmId, bytes_max: u64) -> Result<Bytes, ConsoleError> {
-        let found = self.now().await;
-        let found = found.map_err(|error| ConsoleError::Failed { vm, why: error.to_string() })?;
-        found.console_log(vm, bytes_max).await
+        self.console_driver(vm).await?.console_log(vm, bytes_max).await
     }
 
     async fn stats(&self, vm: VmId) -> Result<VmStats, DriverError> {
-        self.now().await?.stats(vm).await
+        self.current_driver().await?.stats(vm).await
     }
 
     async fn freeze(&self, vm: VmId) -> Option<crate::freeze::FrozenGuest> {
-        self.now().await.ok()?.freeze(vm).await
+        self.current_driver().await.ok()?.freeze(vm).await
     }
 
     fn is_probing_kvm(&self) -> bool {

@@ -121,11 +121,15 @@ fn is_markup(head: &[u8]) -> bool {
 
 /// Whether the data starts with text. A disk starts with boot code or zeros instead.
 pub fn is_text(head: &[u8]) -> bool {
-    const WORDS_BYTES: usize = 64;
-    let words = &head[..head.len().min(WORDS_BYTES)];
+    const SAMPLE_BYTES: usize = 64;
+    const TEXT_BYTES_MIN: usize = 8;
+    let sample = &head[..head.len().min(SAMPLE_BYTES)];
+
     // Text that was padded to a full sector is still text.
-    let words = &words[..words.iter().position(|byte| *byte == 0).unwrap_or(words.len())];
-    words.len() >= 8 && words.iter().all(|byte| byte.is_ascii_whitespace() || (b' '..0x7f).contains(byte))
+    let end = sample.iter().position(|byte| *byte == 0).unwrap_or(sample.len());
+    let text = &sample[..end];
+    text.len() >= TEXT_BYTES_MIN
+        && text.iter().all(|byte| byte.is_ascii_whitespace() || byte.is_ascii_graphic())
 }
 
 #[cfg(test)]

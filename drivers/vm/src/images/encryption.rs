@@ -82,7 +82,8 @@ impl Images {
     async fn unlock(&self, doing: &str) -> Result<(), DriverError> {
         let Some(files) = self.encrypted_files() else { return Ok(()) };
         let arrival = || files.keys().wait_for(CITY_KEY);
-        if tokio::time::timeout(Duration::ZERO, arrival()).await.is_err() {
+        let has_key = tokio::time::timeout(Duration::ZERO, arrival()).await.is_ok();
+        if !has_key {
             self.encryption.key_wanted.notify_one();
             let arrived = tokio::time::timeout(KEY_WITHIN, arrival()).await;
             arrived.map_err(|_| DriverError::retryable(doing, Locked))?;
@@ -102,10 +103,10 @@ impl Images {
             self.unlock(DOING).await?;
         }
 
-        match encrypted::is_locked(&base) {
-            true => Err(DriverError::retryable(DOING, "its disk is not mounted. See why: scpctl status")),
-            false => Ok(()),
+        if encrypted::is_locked(&base) {
+            return Err(DriverError::retryable(DOING, "its disk is not mounted. See why: scpctl status"));
         }
+        Ok(())
     }
 
     /// The private images that are stored in plain text.
@@ -176,12 +177,15 @@ fn encrypt_links(
     }
 
     for link in links {
-        let Some(version) = version_of(link)?.filter(|version| !plain_bases.contains(version)) else {
+        let Some(version) = version_of(link)? else { continue };
+        if plain_bases.contains(&version) {
             continue;
-        };
+        }
+        // Only a file with the size of an encrypted image is worth reading.
         if !fs::metadata(link).is_ok_and(|file| encrypted_sizes.contains(&file.len())) {
             continue;
         }
+
         let digest = match digests.get(&version) {
             Some(digest) => *digest,
             None => Store::digest_file(link, super::scrub::pace)?,

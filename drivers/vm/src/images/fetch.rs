@@ -86,7 +86,7 @@ impl Sources {
         order.into_iter().map(|(_, _, node)| node).collect()
     }
 
-    fn failed(&self, node: NodeId) {
+    fn count_failure(&self, node: NodeId) {
         let mut failures = lock(&self.failures);
         if let Some((_, failed)) = failures.iter_mut().find(|(known, _)| *known == node) {
             *failed += 1;
@@ -128,9 +128,9 @@ impl Images {
 
         let pins = Arc::new(Pins::new(&self.store));
         let sources = Sources::new(&order.sources);
-        let chunks = self.manifest(&doing, &content, &sources).await?;
+        let chunks = self.fetch_manifest(&doing, &content, &sources).await?;
         let arrival = self.disk.arrival(image);
-        let fetched = self.chunks(&doing, order, &chunks, &sources, &pins, storage).await;
+        let fetched = self.fetch_chunks(&doing, order, &chunks, &sources, &pins, storage).await;
 
         // A part of an image is charged to nobody, so it must not stay on a disk that is short of space.
         if let Err(DriverError::DiskFull { .. }) = &fetched {
@@ -162,7 +162,7 @@ impl Images {
         .await
     }
 
-    async fn manifest(
+    async fn fetch_manifest(
         &self,
         doing: &str,
         content: &ImageContent,
@@ -189,7 +189,7 @@ impl Images {
         read.await?.ok_or_else(|| DriverError::retryable(doing, damaged))
     }
 
-    async fn chunks(
+    async fn fetch_chunks(
         &self,
         doing: &str,
         order: &EnsureImage,
@@ -202,13 +202,10 @@ impl Images {
         let counters = Arc::new(Counters { chunks: chunks.len() as u64, bytes: size, ..Counters::default() });
         self.fetches().insert(order.image, counters.clone());
 
-        let wanted = |(turn, digest): (usize, &Digest)| ChunkRequest {
-            digest: *digest,
-            bytes: chunk_bytes(turn, size),
-            turn,
-            storage,
-        };
-        let wanted: Vec<ChunkRequest> = chunks.iter().enumerate().map(wanted).collect();
+        let mut wanted = Vec::with_capacity(chunks.len());
+        for (turn, digest) in chunks.iter().enumerate() {
+            wanted.push(ChunkRequest { digest: *digest, bytes: chunk_bytes(turn, size), turn, storage });
+        }
 
         // After a failure no new transfer starts, and those in progress are finished and kept.
         let failure = OnceLock::new();
@@ -247,8 +244,8 @@ impl Images {
 
     /// Fetches one piece of content from any source that has it.
     async fn fetch(&self, doing: &str, wanted: ChunkRequest, sources: &Sources) -> Result<(), DriverError> {
-        let here = self.on_disk(doing, move |store| Ok(store.has(wanted.digest, wanted.bytes)));
-        if here.await? {
+        let is_stored = self.on_disk(doing, move |store| Ok(store.has(wanted.digest, wanted.bytes)));
+        if is_stored.await? {
             return Ok(());
         }
 
@@ -264,7 +261,7 @@ impl Images {
                         .await;
                 }
                 Err(why) => {
-                    sources.failed(node);
+                    sources.count_failure(node);
                     tracing::warn!(%node, digest = %wanted.digest, %why, "a chunk was not fetched");
                     refusals.push(format!("{node}: {why}"));
                 }
@@ -282,6 +279,7 @@ impl Images {
             .await
             .map_err(|_| format!("no answer in {} s", CHUNK_TIMEOUT.as_secs()))?
             .map_err(|error| error.to_string())?;
+
         let (found, bytes) = tokio::task::spawn_blocking(move || (digest_of(&bytes), bytes))
             .await
             .expect("hashing does not panic");

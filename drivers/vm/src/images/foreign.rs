@@ -11,6 +11,13 @@ const SECTOR_BYTES: usize = 512;
 pub const VHD_MAGIC: &[u8] = b"conectix";
 const VHD_FIXED: u32 = 2;
 const VHD_DYNAMIC: u32 = 3;
+/// Offsets of fields in a VHD's footer, with a copy of which a dynamic VHD starts.
+const VHD_SIZE_AT: usize = 48;
+const VHD_TYPE_AT: usize = 60;
+/// Offsets of fields in the headers of the other formats.
+const VDI_TYPE_AT: usize = 76;
+const VMDK_CAPACITY_AT: usize = 12;
+const VMDK_DESCRIPTOR_SECTOR_AT: usize = 28;
 
 /// A format that is converted to qcow2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,11 +47,11 @@ impl Source {
 
         match self {
             Self::Vmdk => check_vmdk(head),
-            Self::Vhd if field(head, 60).map(u32::from_be_bytes) != Some(VHD_DYNAMIC) => {
+            Self::Vhd if field(head, VHD_TYPE_AT).map(u32::from_be_bytes) != Some(VHD_DYNAMIC) => {
                 Err(self.has_parent())
             }
             // 1 is dynamic and 2 is static.
-            Self::Vdi if !matches!(field(head, 76).map(u32::from_le_bytes), Some(1 | 2)) => {
+            Self::Vdi if !matches!(field(head, VDI_TYPE_AT).map(u32::from_le_bytes), Some(1 | 2)) => {
                 Err(self.has_parent())
             }
             Self::Vhd | Self::Vdi | Self::Vhdx => Ok(()),
@@ -79,14 +86,21 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
+/// The text of the descriptor inside a VMDK; empty if there is none in `head`.
+fn vmdk_descriptor(head: &[u8]) -> &[u8] {
+    let sector = field(head, VMDK_DESCRIPTOR_SECTOR_AT).map_or(0, u64::from_le_bytes);
+    if sector == 0 {
+        return &[];
+    }
+
+    let start = usize::try_from(sector).unwrap_or(usize::MAX).saturating_mul(SECTOR_BYTES);
+    let padded = head.get(start..).unwrap_or_default();
+    padded.split(|byte| *byte == 0).next().unwrap_or_default()
+}
+
 fn check_vmdk(head: &[u8]) -> Result<(), Refusal> {
-    let number = |at| field(head, at).map_or(0, u64::from_le_bytes);
-    let capacity = number(12);
-    let descriptor_sector = number(28);
-    let start = usize::try_from(descriptor_sector).unwrap_or(usize::MAX).saturating_mul(SECTOR_BYTES);
-    let descriptor = if start > 0 { head.get(start..) } else { None };
-    let text = descriptor.and_then(|rest| rest.split(|byte| *byte == 0).next());
-    let text = String::from_utf8_lossy(text.unwrap_or_default());
+    let capacity = field(head, VMDK_CAPACITY_AT).map_or(0, u64::from_le_bytes);
+    let text = String::from_utf8_lossy(vmdk_descriptor(head));
     let value = |key: &str| {
         let mut pairs = text.lines().filter_map(|line| line.split_once('='));
         let (_, value) = pairs.find(|(name, _)| name.trim() == key)?;
@@ -117,8 +131,8 @@ pub fn vhd_footer_bytes(tail: &[u8], file_bytes: u64) -> Result<usize, Refusal> 
         return Ok(0);
     };
 
-    let is_fixed = field(footer, 60).map(u32::from_be_bytes) == Some(VHD_FIXED);
-    let disk_bytes = field(footer, 48).map_or(0, u64::from_be_bytes);
+    let is_fixed = field(footer, VHD_TYPE_AT).map(u32::from_be_bytes) == Some(VHD_FIXED);
+    let disk_bytes = field(footer, VHD_SIZE_AT).map_or(0, u64::from_be_bytes);
     if is_fixed && file_bytes.checked_sub(SECTOR_BYTES as u64) == Some(disk_bytes) {
         return Ok(SECTOR_BYTES);
     }
@@ -130,8 +144,11 @@ pub fn vhd_footer_bytes(tail: &[u8], file_bytes: u64) -> Result<usize, Refusal> 
 /// Refuses an ISO image that is shorter than its primary volume descriptor states.
 pub fn check_iso(head: &[u8], file_bytes: u64) -> Result<(), Refusal> {
     const PRIMARY: usize = 0x8000;
-    let blocks = field(head, PRIMARY + 80).map_or(0, u32::from_le_bytes);
-    let block_bytes = field(head, PRIMARY + 128).map_or(0, u16::from_le_bytes);
+    const BLOCKS_AT: usize = PRIMARY + 80;
+    const BLOCK_BYTES_AT: usize = PRIMARY + 128;
+
+    let blocks = field(head, BLOCKS_AT).map_or(0, u32::from_le_bytes);
+    let block_bytes = field(head, BLOCK_BYTES_AT).map_or(0, u16::from_le_bytes);
     let is_primary = field(head, PRIMARY) == Some(*b"\x01CD001");
     let is_short = is_primary && file_bytes < u64::from(blocks) * u64::from(block_bytes);
     if is_short || !file_bytes.is_multiple_of(SECTOR_BYTES as u64) { Err(truncated("ISO")) } else { Ok(()) }

@@ -68,8 +68,12 @@ impl Record {
             ("definition", self.definition.to_string()),
         ];
 
-        attributes.extend(self.started_at.map(|at| ("started_at", at.0.to_string())));
-        attributes.extend(self.cpu.map(|cpu| ("cpu", cpu.to_string())));
+        if let Some(at) = self.started_at {
+            attributes.push(("started_at", at.0.to_string()));
+        }
+        if let Some(cpu) = self.cpu {
+            attributes.push(("cpu", cpu.to_string()));
+        }
         if self.is_migrated {
             attributes.push((MIGRATED, "yes".into()));
         }

@@ -38,16 +38,18 @@ pub fn build(order: &EnsureVm) -> Result<Vec<u8>, SeedError> {
     let meta_data = meta_data(order)?;
     let network_config = network_config(order);
     let vendor_data = vendor_data(&order.seed.setup);
+    let user_data: &[u8] =
+        if order.seed.user_data.is_empty() { b"#cloud-config\n{}\n" } else { &order.seed.user_data };
+
     let mut files: Vec<(&str, &[u8])> = vec![
         ("meta-data", meta_data.as_bytes()),
         ("network-config", network_config.as_bytes()),
-        (
-            "user-data",
-            if order.seed.user_data.is_empty() { b"#cloud-config\n{}\n" } else { &order.seed.user_data },
-        ),
+        ("user-data", user_data),
     ];
+    if let Some(text) = &vendor_data {
+        files.push(("vendor-data", text.as_bytes()));
+    }
 
-    files.extend(vendor_data.as_ref().map(|text| ("vendor-data", text.as_bytes())));
     volume(&files, volume_id(order)).map_err(|error| SeedError::TooLarge(error.to_string()))
 }
 
@@ -66,7 +68,7 @@ fn vendor_data(setup: &GuestSetup) -> Option<String> {
 
 fn meta_data(order: &EnsureVm) -> Result<String, SeedError> {
     let seed = &order.seed;
-    no_control("the instance id", &seed.instance_id)?;
+    refuse_control_characters("the instance id", &seed.instance_id)?;
 
     let mut text = format!(
         "instance-id: {}\nlocal-hostname: {}\n",
@@ -78,7 +80,7 @@ fn meta_data(order: &EnsureVm) -> Result<String, SeedError> {
     }
 
     for key in &seed.ssh_keys {
-        no_control("an SSH key", key)?;
+        refuse_control_characters("an SSH key", key)?;
         text.push_str(&format!("  - {}\n", quoted(key)));
     }
 
@@ -88,9 +90,12 @@ fn meta_data(order: &EnsureVm) -> Result<String, SeedError> {
 /// Builds a network configuration with DHCP on every NIC. The first NIC provides the default route, and the
 /// routes of the others have lower priority.
 fn network_config(order: &EnsureVm) -> String {
-    let one = [(order.mac, false)];
-    let cards = order.cards.iter().map(|card| (card.mac, card.has_ipv6));
-    let cards: Vec<_> = if order.cards.is_empty() { one.to_vec() } else { cards.collect() };
+    let cards: Vec<_> = if order.cards.is_empty() {
+        vec![(order.mac, false)]
+    } else {
+        order.cards.iter().map(|card| (card.mac, card.has_ipv6)).collect()
+    };
+
     let mut text = String::from("version: 2\nethernets:\n");
     for (at, (mac, has_ipv6)) in cards.into_iter().enumerate() {
         text += &format!(
@@ -114,7 +119,7 @@ pub fn mac_text(mac: [u8; 6]) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
-fn no_control(what: &'static str, text: &str) -> Result<(), SeedError> {
+fn refuse_control_characters(what: &'static str, text: &str) -> Result<(), SeedError> {
     if text.chars().any(char::is_control) { Err(SeedError::ControlCharacter { what }) } else { Ok(()) }
 }
 

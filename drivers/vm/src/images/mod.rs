@@ -242,12 +242,14 @@ impl Driver for Images {
 
     async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
         self.on_disk("looking at the images", |store| {
-            let held = store.records(Kind::Held)?;
-            let complete = held.into_iter().filter(|(_, content)| store.has_base(content));
-            let facts = complete.map(|(image, held)| {
-                [Fact::ImageHeld { image }, Fact::ImageDigest { image, digest: held.digest }]
-            });
-            Ok(facts.flatten().collect())
+            let mut facts = Vec::new();
+            for (image, content) in store.records(Kind::Held)? {
+                if store.has_base(&content) {
+                    facts.push(Fact::ImageHeld { image });
+                    facts.push(Fact::ImageDigest { image, digest: content.digest });
+                }
+            }
+            Ok(facts)
         })
         .await
     }

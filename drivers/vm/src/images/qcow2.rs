@@ -32,6 +32,24 @@ const EXTENSION_BACKING_FORMAT: u32 = 0xe279_2aca;
 const EXTENSION_EXTERNAL_DATA: u32 = 0x4441_5441;
 const EXTENSION_ENCRYPTION: u32 = 0x0537_be77;
 
+/// The byte offsets of the header's fields, named as in the qcow2 specification.
+mod field {
+    pub const VERSION: usize = 4;
+    pub const BACKING_FILE_OFFSET: usize = 8;
+    pub const BACKING_FILE_SIZE: usize = 16;
+    pub const CLUSTER_BITS: usize = 20;
+    pub const SIZE: usize = 24;
+    pub const CRYPT_METHOD: usize = 32;
+    pub const L1_SIZE: usize = 36;
+    pub const L1_TABLE_OFFSET: usize = 40;
+    pub const REFCOUNT_TABLE_OFFSET: usize = 48;
+    pub const REFCOUNT_TABLE_CLUSTERS: usize = 56;
+    pub const NB_SNAPSHOTS: usize = 60;
+    pub const INCOMPATIBLE_FEATURES: usize = 72;
+    pub const REFCOUNT_ORDER: usize = 96;
+    pub const HEADER_LENGTH: usize = 100;
+}
+
 /// The contents of a valid qcow2 header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Qcow2 {
@@ -68,33 +86,33 @@ pub fn parse(head: &[u8], file_bytes: u64) -> Result<Qcow2, Refusal> {
     }
 
     let fields = Fields(head);
-    let version = fields.u32(4)?;
+    let version = fields.u32(field::VERSION)?;
     if !(2..=3).contains(&version) {
         return Err(Refusal::header(format!("version {version} is unknown; 2 and 3 are taken in")));
     }
 
-    let cluster_bits = fields.u32(20)?;
+    let cluster_bits = fields.u32(field::CLUSTER_BITS)?;
     if !(9..=21).contains(&cluster_bits) {
         return Err(Refusal::header(format!("clusters of 2^{cluster_bits} bytes are out of range")));
     }
 
     let cluster_bytes = 1u64 << cluster_bits;
-    references(&fields)?;
+    refuse_references(&fields)?;
 
     let header_bytes = match version {
         2 => V2_HEADER_BYTES,
-        _ => version_3(&fields, cluster_bits)?,
+        _ => check_version_3(&fields, cluster_bits)?,
     };
 
     let virtual_bytes = virtual_size(&fields, version, cluster_bytes)?;
-    tables(&fields, cluster_bytes, file_bytes)?;
-    extensions(&fields, header_bytes, cluster_bytes)?;
+    check_tables(&fields, cluster_bytes, file_bytes)?;
+    check_extensions(&fields, header_bytes, cluster_bytes)?;
     Ok(Qcow2 { version, cluster_bytes, virtual_bytes })
 }
 
 /// Refuses an image that references other files, or cannot be read without a key.
-fn references(fields: &Fields<'_>) -> Result<(), Refusal> {
-    if fields.u64(8)? != 0 || fields.u32(16)? != 0 {
+fn refuse_references(fields: &Fields<'_>) -> Result<(), Refusal> {
+    if fields.u64(field::BACKING_FILE_OFFSET)? != 0 || fields.u32(field::BACKING_FILE_SIZE)? != 0 {
         return Err(Refusal::new(
             "image_backing_file",
             "the image stands on a backing file, which would have to be read from the server's own disk; \
@@ -102,11 +120,11 @@ fn references(fields: &Fields<'_>) -> Result<(), Refusal> {
         ));
     }
 
-    if fields.u32(32)? != 0 {
+    if fields.u32(field::CRYPT_METHOD)? != 0 {
         return Err(encrypted());
     }
 
-    if fields.u32(60)? != 0 {
+    if fields.u32(field::NB_SNAPSHOTS)? != 0 {
         return Err(Refusal::new(
             "image_snapshots",
             "the image holds internal snapshots, which every VM would carry along; \
@@ -133,8 +151,8 @@ fn external_data() -> Refusal {
 }
 
 /// Checks what only version 3 has; returns where the extensions begin.
-fn version_3(fields: &Fields<'_>, cluster_bits: u32) -> Result<usize, Refusal> {
-    let incompatible = fields.u64(72)?;
+fn check_version_3(fields: &Fields<'_>, cluster_bits: u32) -> Result<usize, Refusal> {
+    let incompatible = fields.u64(field::INCOMPATIBLE_FEATURES)?;
     if incompatible & INCOMPATIBLE_EXTERNAL_DATA != 0 {
         return Err(external_data());
     }
@@ -157,11 +175,11 @@ fn version_3(fields: &Fields<'_>, cluster_bits: u32) -> Result<usize, Refusal> {
     if incompatible & INCOMPATIBLE_EXTENDED_L2 != 0 && cluster_bits < 14 {
         return Err(Refusal::header("extended L2 entries need clusters of 16 KiB or more"));
     }
-    if fields.u32(96)? > 6 {
+    if fields.u32(field::REFCOUNT_ORDER)? > 6 {
         return Err(Refusal::header("its refcounts are wider than 64 bits"));
     }
 
-    let header_bytes = fields.u32(100)? as usize;
+    let header_bytes = fields.u32(field::HEADER_LENGTH)? as usize;
     if header_bytes < V3_HEADER_BYTES || !header_bytes.is_multiple_of(8) || header_bytes > 1 << cluster_bits {
         return Err(Refusal::header(format!("a header of {header_bytes} bytes is out of range")));
     }
@@ -178,7 +196,7 @@ fn version_3(fields: &Fields<'_>, cluster_bits: u32) -> Result<usize, Refusal> {
 }
 
 fn virtual_size(fields: &Fields<'_>, version: u32, cluster_bytes: u64) -> Result<u64, Refusal> {
-    let size = fields.u64(24)?;
+    let size = fields.u64(field::SIZE)?;
     if size == 0 || !size.is_multiple_of(512) || size > VIRTUAL_BYTES_MAX {
         return Err(Refusal::new(
             "image_virtual_size",
@@ -190,13 +208,13 @@ fn virtual_size(fields: &Fields<'_>, version: u32, cluster_bytes: u64) -> Result
     }
 
     let entry_bytes = match version {
-        3 if fields.u64(72)? & INCOMPATIBLE_EXTENDED_L2 != 0 => 16,
+        3 if fields.u64(field::INCOMPATIBLE_FEATURES)? & INCOMPATIBLE_EXTENDED_L2 != 0 => 16,
         _ => 8,
     };
 
     let bytes_per_l1_entry = cluster_bytes * (cluster_bytes / entry_bytes);
     let needed = size.div_ceil(bytes_per_l1_entry);
-    let l1_entries = u64::from(fields.u32(36)?);
+    let l1_entries = u64::from(fields.u32(field::L1_SIZE)?);
     if l1_entries < needed || l1_entries * 8 > L1_BYTES_MAX {
         return Err(Refusal::header(format!(
             "its first-level table has {l1_entries} entries where {needed} are needed"
@@ -207,22 +225,22 @@ fn virtual_size(fields: &Fields<'_>, version: u32, cluster_bytes: u64) -> Result
 }
 
 /// Checks that the tables to which the header points lie within the file, and do not overlap the header.
-fn tables(fields: &Fields<'_>, cluster_bytes: u64, file_bytes: u64) -> Result<(), Refusal> {
+fn check_tables(fields: &Fields<'_>, cluster_bytes: u64, file_bytes: u64) -> Result<(), Refusal> {
     let inside = |offset: u64, bytes: u64| {
         offset >= cluster_bytes
             && offset.is_multiple_of(cluster_bytes)
             && offset.checked_add(bytes).is_some_and(|end| end <= file_bytes)
     };
 
-    if !inside(fields.u64(40)?, u64::from(fields.u32(36)?) * 8) {
+    if !inside(fields.u64(field::L1_TABLE_OFFSET)?, u64::from(fields.u32(field::L1_SIZE)?) * 8) {
         return Err(Refusal::header("its first-level table lies outside the file (was it cut short?)"));
     }
 
-    let refcount_bytes = u64::from(fields.u32(56)?) * cluster_bytes;
+    let refcount_bytes = u64::from(fields.u32(field::REFCOUNT_TABLE_CLUSTERS)?) * cluster_bytes;
     if refcount_bytes == 0 || refcount_bytes > REFCOUNT_TABLE_BYTES_MAX {
         return Err(Refusal::header("its refcount table has an impossible size"));
     }
-    if !inside(fields.u64(48)?, refcount_bytes) {
+    if !inside(fields.u64(field::REFCOUNT_TABLE_OFFSET)?, refcount_bytes) {
         return Err(Refusal::header("its refcount table lies outside the file (was it cut short?)"));
     }
 
@@ -231,17 +249,16 @@ fn tables(fields: &Fields<'_>, cluster_bytes: u64, file_bytes: u64) -> Result<()
 
 /// Walks the extensions, each of which must end within the first cluster. The format allows unknown ones to
 /// be ignored. Those that name other files or keys are refused, even if no feature bit announces them.
-fn extensions(fields: &Fields<'_>, begin: usize, cluster_bytes: u64) -> Result<(), Refusal> {
+fn check_extensions(fields: &Fields<'_>, begin: usize, cluster_bytes: u64) -> Result<(), Refusal> {
     let end = (cluster_bytes as usize).min(fields.0.len());
     let mut at = begin;
     loop {
+        if at > end {
+            return Err(Refusal::header("an extension leaves the first cluster"));
+        }
+        // An extension begins with its kind and length, four bytes each. If they do not fit, the list ends here, as in QEMU.
         if at + 8 > end {
-            // If no further extension fits, the list ends here. QEMU does the same.
-            return if at <= end {
-                Ok(())
-            } else {
-                Err(Refusal::header("an extension leaves the first cluster"))
-            };
+            return Ok(());
         }
 
         let kind = fields.u32(at)?;

@@ -43,21 +43,25 @@ pub async fn second_opinion(path: &Path, virtual_bytes: u64) -> Result<Result<()
     let Some(check) = qemu_img(&["check", "-f", "qcow2"], path).await? else { return Ok(Ok(())) };
 
     // Exit code 0 means intact, and 3 means leaked clusters, which only waste space.
-    Ok(match check.status.code() {
-        Some(0 | 3) => Ok(()),
-        _ if is_cut_short(&check) => Err(Refusal::new(
+    if matches!(check.status.code(), Some(0 | 3)) {
+        return Ok(Ok(()));
+    }
+    Ok(Err(describe_damage(&check)))
+}
+
+fn describe_damage(check: &std::process::Output) -> Refusal {
+    if is_cut_short(check) {
+        return Refusal::new(
             "image_corrupt",
             "the image is cut short: its tables speak of data behind its end. Download it again, whole: `qemu-img check -r \
              all` does not bring back what is missing",
-        )),
-        _ => Err(Refusal::new(
-            "image_corrupt",
-            format!(
-                "qemu-img finds the image damaged: {}; fix it: `qemu-img check -r all FILE`",
-                tail(&check)
-            ),
-        )),
-    })
+        );
+    }
+
+    Refusal::new(
+        "image_corrupt",
+        format!("qemu-img finds the image damaged: {}; fix it: `qemu-img check -r all FILE`", tail(check)),
+    )
 }
 
 /// Whether `qemu-img` reported missing clusters.
@@ -106,20 +110,19 @@ async fn qemu_img(arguments: &[&str], path: &Path) -> Result<Option<std::process
         return Ok(None);
     }
 
-    let mut command = limited(0);
+    let mut command = limited_command(0);
     command.args(arguments).arg(path);
-    program::output(&mut command, Limit::Deadline(WALL_CLOCK_MAX)).await.map(Some).map_err(
-        |error| match error.kind() {
-            std::io::ErrorKind::TimedOut => {
-                DriverError::retryable(doing, "no answer in 15 minutes; is the disk overloaded?")
-            }
-            _ => DriverError::retryable(doing, format!("prlimit cannot be run: {error}")),
-        },
-    )
+    match program::output(&mut command, Limit::Deadline(WALL_CLOCK_MAX)).await {
+        Ok(output) => Ok(Some(output)),
+        Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
+            Err(DriverError::retryable(doing, "no answer in 15 minutes; is the disk overloaded?"))
+        }
+        Err(error) => Err(DriverError::retryable(doing, format!("prlimit cannot be run: {error}"))),
+    }
 }
 
 /// Builds a `qemu-img` command with resource limits, which can write files of at most `file_bytes_max` bytes.
-fn limited(file_bytes_max: usize) -> Command {
+fn limited_command(file_bytes_max: usize) -> Command {
     let mut command = Command::from(scp_host::priority::background("prlimit"));
     command
         .arg(format!("--as={ADDRESS_SPACE_BYTES_MAX}"))
@@ -135,7 +138,7 @@ fn limited(file_bytes_max: usize) -> Command {
 
 /// Copies the first bytes of the disk in a qcow2 file, as a guest sees them. Returns `None` on failure.
 pub async fn copy_beginning(from: &Path, to: &Path) -> Option<()> {
-    let mut command = limited(BEGINNING_BYTES);
+    let mut command = limited_command(BEGINNING_BYTES);
     command
         .args(["dd", "-f", "qcow2", "-O", "raw", "bs=64k"])
         .arg(format!("count={}", BEGINNING_BYTES >> 16));

@@ -233,8 +233,9 @@ pub fn disk_error(doing: &str, dir: &Path, error: &io::Error) -> DriverError {
             why: format!(
                 "the disk that holds {} is full; free space there (`scpctl image delete IMAGE`, or a larger disk); \
                  nothing half-written was kept",
-dir.display()
-).into(),
+                dir.display()
+            )
+            .into(),
         },
         _ => DriverError::retryable(doing, format!("{}: {error}", dir.display())),
     }
@@ -346,12 +347,16 @@ impl Store {
     pub fn charge(&self, digest: Digest, arrival: &Arrival) -> io::Result<()> {
         let chunk = fs::metadata(self.chunk_path(digest))?;
         let bytes = chunk.len().min(chunk.blocks() * SECTOR_BYTES);
-        arrival.grow(bytes).or_else(|_| {
-            // Removed files take space until they are overwritten. The periodic sweep reports a failure.
-            let encrypted = self.encrypted.get().map(|files| files.shredders()).unwrap_or_default();
-            encrypted.iter().chain([&self.shredder]).for_each(|shredder| drop(shredder.sweep()));
-            arrival.grow(bytes)
-        })
+        if arrival.grow(bytes).is_ok() {
+            return Ok(());
+        }
+
+        // Removed files take space until they are overwritten. The periodic sweep reports a failure.
+        let encrypted = self.encrypted.get().map(|files| files.shredders()).unwrap_or_default();
+        for shredder in encrypted.iter().chain([&self.shredder]) {
+            let _ = shredder.sweep();
+        }
+        arrival.grow(bytes)
     }
 
     /// Stores content whose digest the caller has computed. An encrypted chunk replaces a plain one, but not the reverse.
@@ -532,7 +537,10 @@ impl Store {
         let mut digests = Vec::new();
         for shard in fs::read_dir(self.dir.join("chunks"))? {
             for entry in fs::read_dir(shard?.path())? {
-                digests.extend(entry?.file_name().to_str().and_then(|name| name.parse::<Digest>().ok()));
+                let name = entry?.file_name();
+                if let Some(digest) = name.to_str().and_then(|name| name.parse::<Digest>().ok()) {
+                    digests.push(digest);
+                }
             }
         }
         Ok(digests)
@@ -547,8 +555,8 @@ impl Store {
         let pins = self.pins();
         let bases = fs::read_dir(self.bases())?.collect::<io::Result<Vec<_>>>()?;
         let referenced = self.referenced()?;
-        let spoken_for = |digest: &Digest| referenced.contains(digest) || pins.contains_key(digest);
-        for digest in candidates.iter().filter(|digest| !spoken_for(digest)) {
+        let is_in_use = |digest: &Digest| referenced.contains(digest) || pins.contains_key(digest);
+        for digest in candidates.iter().filter(|digest| !is_in_use(digest)) {
             self.shredder.remove(&self.chunk_path(*digest))?;
         }
 
@@ -568,11 +576,8 @@ pub fn manifest_bytes(content: &ImageContent) -> u64 {
 }
 
 fn read_record(path: &Path) -> io::Result<Option<ImageContent>> {
+    let Some(file) = found(File::open(path))? else { return Ok(None) };
     let mut bytes = Vec::new();
-    match File::open(path) {
-        Ok(file) => file.take(RECORD_BYTES_MAX as u64).read_to_end(&mut bytes)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
+    file.take(RECORD_BYTES_MAX as u64).read_to_end(&mut bytes)?;
     scp_codec::decode(RECORD_VERSION, &bytes, RECORD_BYTES_MAX).map(Some).map_err(io::Error::other)
 }

@@ -29,6 +29,8 @@ use super::{
 };
 
 const DOING: &str = "taking an image in";
+/// Stands for the size of a file that is still arriving.
+const SIZE_UNKNOWN: u64 = u64::MAX;
 
 impl From<Refusal> for TakeError {
     fn from(refusal: Refusal) -> Self {
@@ -77,7 +79,7 @@ impl Intake {
         if self.chunks.is_empty() {
             self.head = chunk[..chunk.len().min(qcow2::HEADER_BYTES_MAX)].to_vec();
             // The size is not known yet, but all other format errors can be detected already.
-            self.format(u64::MAX)?;
+            self.format(SIZE_UNKNOWN)?;
         }
 
         self.whole.update(chunk);
@@ -142,7 +144,7 @@ impl Intake {
 /// The data's format and the size of the disk that a guest sees, or why the data is refused.
 fn format_of(head: &[u8], file_bytes: u64) -> Result<(ImageFormat, u64), Refusal> {
     match detect::detect(head) {
-        Detected::Iso if file_bytes == u64::MAX => Ok((ImageFormat::Iso, file_bytes)),
+        Detected::Iso if file_bytes == SIZE_UNKNOWN => Ok((ImageFormat::Iso, file_bytes)),
         Detected::Iso => foreign::check_iso(head, file_bytes).map(|()| (ImageFormat::Iso, file_bytes)),
         // This format is not expected here, because such an upload is converted to qcow2 first.
         Detected::Convertible(source) => Err(Refusal::header(format!("it is a {}", source.name()))),
@@ -154,29 +156,42 @@ fn format_of(head: &[u8], file_bytes: u64) -> Result<(ImageFormat, u64), Refusal
                 foreign.name, foreign.remedy
             ),
         )),
-        Detected::Raw if file_bytes != u64::MAX && !file_bytes.is_multiple_of(512) => Err(Refusal::new(
-            "image_raw_size",
-            match detect::is_text(head) {
-                true => {
-                    "the file is text, no disk: what it says may be why the download was cut short".to_owned()
-                }
-                false => format!(
-                    "the file has no format that is known, and as a raw disk its {file_bytes} bytes are not a \
-                     multiple of 512: it was cut short, or it is no disk; if it really is one: \
-                     `truncate -s %512 FILE`"
-                ),
-            },
-        )),
-        Detected::Raw if file_bytes != u64::MAX && detect::is_text(head) => Err(Refusal::new(
+        Detected::Raw => check_raw(head, file_bytes).map(|()| (ImageFormat::Raw, file_bytes)),
+    }
+}
+
+/// Refuses a file of no known format that cannot be a whole disk.
+fn check_raw(head: &[u8], file_bytes: u64) -> Result<(), Refusal> {
+    if file_bytes == SIZE_UNKNOWN {
+        return Ok(());
+    }
+
+    if !file_bytes.is_multiple_of(512) {
+        let why = if detect::is_text(head) {
+            "the file is text, no disk: what it says may be why the download was cut short".to_owned()
+        } else {
+            format!(
+                "the file has no format that is known, and as a raw disk its {file_bytes} bytes are not a \
+                 multiple of 512: it was cut short, or it is no disk; if it really is one: \
+                 `truncate -s %512 FILE`"
+            )
+        };
+        return Err(Refusal::new("image_raw_size", why));
+    }
+
+    if detect::is_text(head) {
+        return Err(Refusal::new(
             "image_format_unsupported",
             "the file begins with text, and a disk does not: read it, it may say why there is no image in it",
-        )),
-        Detected::Raw => cut_short(head, file_bytes).map_or(Ok((ImageFormat::Raw, file_bytes)), Err),
+        ));
     }
+
+    cut_short(head, file_bytes).map_or(Ok(()), Err)
 }
 
 /// Rejects a raw disk whose partitions extend beyond its end.
 fn cut_short(head: &[u8], file_bytes: u64) -> Option<Refusal> {
+    /// The MBR's partition table: four entries of 16 bytes, before the boot signature.
     const TABLE: std::ops::Range<usize> = 446..510;
 
     let is_partitioned = head.get(510..512) == Some(&[0x55, 0xaa]);
@@ -185,28 +200,7 @@ fn cut_short(head: &[u8], file_bytes: u64) -> Option<Refusal> {
     }
 
     let table = head.get(TABLE)?;
-    let sectors = |entry: &[u8]| {
-        let number =
-            |at: usize| entry[at..].first_chunk().map_or(0, |bytes| u64::from(u32::from_le_bytes(*bytes)));
-        // Count only real partitions. Skip a GPT's protective entry (type 0xee), which may claim the largest possible
-        // disk. Also skip an entry with an invalid boot flag, which is probably code in a file system's boot record.
-        let is_entry = matches!(entry[0], 0 | 0x80) && !matches!(entry[4], 0 | 0xee);
-        if is_entry { number(8) + number(12) } else { 0 }
-    };
-
-    let gpt = head.get(512..1024).filter(|header| header.starts_with(b"EFI PART"));
-    // The backup GPT header is in the disk's last sector, so its position gives the disk's size.
-    let gpt_sectors = gpt
-        .and_then(|header| header[32..].first_chunk())
-        .map_or(0, |last| u64::from_le_bytes(*last).saturating_add(1));
-    let has_valid_flags = table.chunks(16).all(|entry| matches!(entry[0], 0 | 0x80));
-    let needed = if has_valid_flags {
-        table.chunks(16).map(sectors).max().unwrap_or(0).max(gpt_sectors)
-    } else {
-        gpt_sectors
-    };
-    let needed = needed.saturating_mul(512);
-
+    let needed = mbr_sectors(table).max(gpt_sectors(head)).saturating_mul(512);
     if needed <= file_bytes {
         return None;
     }
@@ -216,6 +210,36 @@ fn cut_short(head: &[u8], file_bytes: u64) -> Option<Refusal> {
          again, whole; if only zeros are missing at its end: `truncate -s {needed} FILE`"
     );
     Some(Refusal::new("image_corrupt", why))
+}
+
+/// The number of sectors up to the end of the last partition in an MBR's table.
+fn mbr_sectors(table: &[u8]) -> u64 {
+    const BOOT_FLAG: usize = 0;
+    const PARTITION_TYPE: usize = 4;
+    const FIRST_SECTOR: usize = 8;
+    const SECTOR_COUNT: usize = 12;
+
+    // A table with an invalid boot flag is probably code in a file system's boot record.
+    let has_valid_flags = table.chunks(16).all(|entry| matches!(entry[BOOT_FLAG], 0 | 0x80));
+    if !has_valid_flags {
+        return 0;
+    }
+
+    // Skip unused entries, and a GPT's protective entry (type 0xee), which may claim the largest possible disk.
+    let partitions = table.chunks(16).filter(|entry| !matches!(entry[PARTITION_TYPE], 0 | 0xee));
+    let number = |entry: &[u8], at: usize| {
+        entry[at..].first_chunk().map_or(0, |bytes| u64::from(u32::from_le_bytes(*bytes)))
+    };
+    partitions.map(|entry| number(entry, FIRST_SECTOR) + number(entry, SECTOR_COUNT)).max().unwrap_or(0)
+}
+
+/// The disk's size in sectors according to its GPT, or 0 if it has none.
+fn gpt_sectors(head: &[u8]) -> u64 {
+    /// The field with the position of the backup header, which is in the disk's last sector.
+    const BACKUP_SECTOR: usize = 32;
+
+    let Some(header) = head.get(512..1024).filter(|header| header.starts_with(b"EFI PART")) else { return 0 };
+    header[BACKUP_SECTOR..].first_chunk().map_or(0, |last| u64::from_le_bytes(*last).saturating_add(1))
 }
 
 /// Garbage-collects the chunks of a failed import, also if the upload was interrupted.

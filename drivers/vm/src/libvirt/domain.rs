@@ -90,7 +90,7 @@ fn is_held(state: sys::virDomainState, reason: i32) -> bool {
 }
 
 /// Turns libvirt's "not found" error into `None`.
-fn there<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+fn if_exists<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.code() == ErrorNumber::NoDomain => Ok(None),
@@ -99,7 +99,7 @@ fn there<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
 }
 
 fn lookup(connect: &Connect, vm: VmId) -> Result<Option<Domain>, Error> {
-    there(Domain::lookup_by_uuid(connect, vm.0))
+    if_exists(Domain::lookup_by_uuid(connect, vm.0))
 }
 
 fn record_of(domain: &Domain) -> Result<Result<Record, RecordError>, Error> {
@@ -113,7 +113,7 @@ fn record_of(domain: &Domain) -> Result<Result<Record, RecordError>, Error> {
     }
 }
 
-fn found(domain: &Domain) -> Result<Found, Error> {
+fn inspect(domain: &Domain) -> Result<Found, Error> {
     let (state, reason) = domain.get_state()?;
     let name = domain.get_name()?;
     let uuid = VmId(domain.get_uuid()?);
@@ -131,7 +131,7 @@ fn found(domain: &Domain) -> Result<Found, Error> {
 pub(super) fn find(connect: &Connect, vm: VmId) -> Result<Option<Found>, Error> {
     match lookup(connect, vm)? {
         // The domain may disappear between the two calls.
-        Some(domain) => there(found(&domain)),
+        Some(domain) => if_exists(inspect(&domain)),
         None => Ok(None),
     }
 }
@@ -173,20 +173,21 @@ pub(super) fn facts(connect: &Connect) -> Result<Vec<Fact>, Error> {
     let mut facts = Vec::new();
     for domain in connect.list_all_domains(0)? {
         let name = domain.get_name()?;
-        if let Some(found) = there(found(&domain))? {
+        if let Some(found) = if_exists(inspect(&domain))? {
             facts.push(fact(&name, &found));
         }
     }
     Ok(facts)
 }
 
-fn expect(connect: &Connect, vm: VmId) -> Result<Domain, Error> {
+/// Like [`lookup`], but fails if the domain does not exist.
+fn require(connect: &Connect, vm: VmId) -> Result<Domain, Error> {
     Domain::lookup_by_uuid(connect, vm.0)
 }
 
 /// Writes our record into the domain's metadata, both in its definition and in the running instance.
 pub(super) fn write_record(connect: &Connect, record: &Record) -> Result<(), Error> {
-    let domain = expect(connect, record.vm)?;
+    let domain = require(connect, record.vm)?;
     let mut flags = sys::VIR_DOMAIN_AFFECT_CONFIG;
     if domain.is_active()? {
         flags |= sys::VIR_DOMAIN_AFFECT_LIVE;
@@ -212,48 +213,48 @@ pub(super) enum Start {
 
 /// Starts the domain, then records that it runs. In the other order, a record of "running" on a domain that
 /// has not started yet would read as a crash.
-pub(super) fn start(connect: &Connect, record: &Record, as_what: Start) -> Result<(), Error> {
-    let flags = match as_what {
+pub(super) fn start(connect: &Connect, record: &Record, mode: Start) -> Result<(), Error> {
+    let flags = match mode {
         Start::Running => 0,
         Start::Paused => sys::VIR_DOMAIN_START_PAUSED,
     };
-    expect(connect, record.vm)?.create_with_flags(flags)?;
+    require(connect, record.vm)?.create_with_flags(flags)?;
     write_record(connect, record)
 }
 
 pub(super) fn resume(connect: &Connect, vm: VmId) -> Result<(), Error> {
-    expect(connect, vm)?.resume().map(drop)
+    require(connect, vm)?.resume().map(drop)
 }
 
 pub(super) fn suspend(connect: &Connect, vm: VmId) -> Result<(), Error> {
-    expect(connect, vm)?.suspend().map(drop)
+    require(connect, vm)?.suspend().map(drop)
 }
 
 /// Briefly resumes a migrated guest that is to stay paused. QEMU activates an incoming guest's disks only on
 /// resume, and before version 10 it aborts when it migrates a guest whose disks are inactive.
 pub(super) fn activate_disks(connect: &Connect, vm: VmId) -> Result<(), Error> {
-    let domain = expect(connect, vm)?;
+    let domain = require(connect, vm)?;
     domain.resume().and_then(|_| domain.suspend()).map(drop)
 }
 
 /// Returns the live XML of a running guest, which includes its devices.
 pub(super) fn xml(connect: &Connect, vm: VmId) -> Result<String, Error> {
-    expect(connect, vm)?.get_xml_desc(0)
+    require(connect, vm)?.get_xml_desc(0)
 }
 
 pub(super) fn attach(connect: &Connect, vm: VmId, device: &str) -> Result<(), Error> {
-    expect(connect, vm)?.attach_device_flags(device, sys::VIR_DOMAIN_DEVICE_MODIFY_LIVE).map(drop)
+    require(connect, vm)?.attach_device_flags(device, sys::VIR_DOMAIN_DEVICE_MODIFY_LIVE).map(drop)
 }
 
 /// Asks the guest to release a device, and waits for a few seconds.
 pub(super) fn detach(connect: &Connect, vm: VmId, device: &str) -> Result<(), Error> {
-    expect(connect, vm)?.detach_device_flags(device, sys::VIR_DOMAIN_DEVICE_MODIFY_LIVE).map(drop)
+    require(connect, vm)?.detach_device_flags(device, sys::VIR_DOMAIN_DEVICE_MODIFY_LIVE).map(drop)
 }
 
 /// Changes the CD, also if the guest has locked the tray.
 pub(super) fn change_cd(connect: &Connect, vm: VmId, drive: &str) -> Result<(), Error> {
     let flags = sys::VIR_DOMAIN_DEVICE_MODIFY_LIVE | sys::VIR_DOMAIN_DEVICE_MODIFY_FORCE;
-    expect(connect, vm)?.update_device_flags(drive, flags).map(drop)
+    require(connect, vm)?.update_device_flags(drive, flags).map(drop)
 }
 
 pub(super) fn set_tpm_passphrase(connect: &Connect, vm: VmId, passphrase: &[u8]) -> Result<(), Error> {
@@ -267,12 +268,12 @@ pub(super) fn forget_tpm_passphrase(connect: &Connect, vm: VmId) -> Result<(), E
 
 /// Size of a running guest's disk, as the guest sees it.
 pub(super) fn disk_bytes(connect: &Connect, vm: VmId, target: &str) -> Result<u64, Error> {
-    Ok(expect(connect, vm)?.get_block_info(target, 0)?.capacity)
+    Ok(require(connect, vm)?.get_block_info(target, 0)?.capacity)
 }
 
 /// Tells the guest that its disk is larger.
 pub(super) fn grow(connect: &Connect, vm: VmId, target: &str, alias: &str, bytes: u64) -> Result<(), Error> {
-    let domain = expect(connect, vm)?;
+    let domain = require(connect, vm)?;
     // Force a read: QEMU learns the new size only when it reconnects, which happens on a read, and a guest
     // may not read for hours.
     let read = format!("qemu-io -d {alias} \"read 0 512\"");
@@ -317,18 +318,18 @@ pub(super) fn undefine(connect: &Connect, vm: VmId) -> Result<(), Error> {
         | sys::VIR_DOMAIN_UNDEFINE_SNAPSHOTS_METADATA
         | sys::VIR_DOMAIN_UNDEFINE_CHECKPOINTS_METADATA
         | sys::VIR_DOMAIN_UNDEFINE_NVRAM;
-    there(domain.undefine_flags(flags)).map(drop)
+    if_exists(domain.undefine_flags(flags)).map(drop)
 }
 
 /// Whether the domain's next start takes its UEFI variables from memory.
 pub(super) fn has_variables_in_memory(connect: &Connect, vm: VmId) -> Result<bool, Error> {
-    let xml = expect(connect, vm)?.get_xml_desc(sys::VIR_DOMAIN_XML_INACTIVE)?;
+    let xml = require(connect, vm)?.get_xml_desc(sys::VIR_DOMAIN_XML_INACTIVE)?;
     Ok(xml.contains(&format!("{}</nvram>", crate::firmware::IN_MEMORY)))
 }
 
 /// A running VM's resource usage, except for its network, which libvirt does not see.
 pub(super) fn stats(connect: &Connect, vm: VmId) -> Result<VmStats, Error> {
-    let domain = expect(connect, vm)?;
+    let domain = require(connect, vm)?;
     let info = domain.get_info()?;
     let disk = domain.get_block_stats("vda").or_else(|_| domain.get_block_stats("sda"))?;
     let memory = domain.memory_stats(0)?;

@@ -186,9 +186,17 @@ impl Files {
         {
             link_base(&self.bases.join(format!("{digest}.img")), link)?;
         }
-        let links =
-            names(&dir)?.into_iter().filter(|name| name.starts_with("cd-")).map(|name| dir.join(name));
-        links.filter(|link| Some(link) != cd.as_ref()).try_for_each(fs::remove_file)
+
+        for name in names(&dir)? {
+            if !name.starts_with("cd-") {
+                continue;
+            }
+            let link = dir.join(name);
+            if Some(&link) != cd.as_ref() {
+                fs::remove_file(link)?;
+            }
+        }
+        Ok(())
     }
 
     /// Links the image in the CD drive of a running guest.
@@ -200,23 +208,23 @@ impl Files {
     }
 
     async fn make_overlay(&self, doing: &str, disk: &RootDisk, overlay: &Path) -> Result<(), DriverError> {
-        let half = overlay.with_extension("new");
+        let unfinished = overlay.with_extension("new");
         let format = match disk.format {
             ImageFormat::Raw | ImageFormat::Iso => "raw",
             ImageFormat::Qcow2 => "qcow2",
         };
 
-        let made = ["create", "-q", "-f", "qcow2", "-F", format, "-b", "base.img"];
-        if let Err(error) = qemu_img(doing, &made, &half, disk.size_bytes).await {
-            let _ = fs::remove_file(&half);
+        let arguments = ["create", "-q", "-f", "qcow2", "-F", format, "-b", "base.img"];
+        if let Err(error) = qemu_img(doing, &arguments, &unfinished, disk.size_bytes).await {
+            let _ = fs::remove_file(&unfinished);
             return Err(error);
         }
 
         let overlay = overlay.to_owned();
         let placed = tokio::task::spawn_blocking(move || {
-            close_to_others(&half)?;
-            File::open(&half)?.sync_all()?;
-            fs::rename(&half, &overlay)?;
+            close_to_others(&unfinished)?;
+            File::open(&unfinished)?.sync_all()?;
+            fs::rename(&unfinished, &overlay)?;
             sync_dir(overlay.parent().expect("an overlay is in a directory"))
         });
         placed.await.expect("renaming does not panic").map_err(|error| disk_error(doing, &error))

@@ -101,7 +101,8 @@ impl Libvirt {
             return Ok(MigrationRun::Receiving);
         }
 
-        if let Some((record, _)) = self.find_own(&doing, vm).await?.filter(|(record, _)| record.epoch < epoch)
+        if let Some((record, _)) = self.find_own(&doing, vm).await?
+            && record.epoch < epoch
         {
             self.take_away(&doing, vm, record.epoch).await?;
         }
@@ -139,7 +140,8 @@ impl Libvirt {
                 let found = link.run("receiving a guest", move |connect| domain::find(connect, vm)).await;
                 if matches!(found, Ok(Some(found)) if found.is_held) {
                     // Ignore errors: connecting the taps is retried when the guest is resumed.
-                    return drop(connections.connect(vm).await);
+                    let _ = connections.connect(vm).await;
+                    return;
                 }
                 tokio::time::sleep(START_POLL).await;
             }
@@ -191,6 +193,8 @@ impl Libvirt {
         }
 
         self.senders.abort(vm).await;
+
+        // The marker names the last migration that began. If it is this one, its sender ended with an earlier `scpd`.
         let marker = self.files.dir(vm, order.instance).join("sent-in");
         if fs::read_to_string(&marker).is_ok_and(|text| text == epoch.0.to_string()) {
             Directory::of(epoch).remove();

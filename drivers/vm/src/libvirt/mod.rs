@@ -153,7 +153,7 @@ impl Libvirt {
         }
     }
 
-    fn is_in_hand(&self, vm: VmId) -> bool {
+    fn has_op_in_progress(&self, vm: VmId) -> bool {
         let turns = scp_host::lock(&self.turns);
         turns.get(&vm).is_some_and(|lock| lock.strong_count() > 0)
     }
@@ -165,7 +165,7 @@ impl Libvirt {
         let mut facts = Vec::new();
         for vm in vms.map_err(|error| disk_error(doing, &error))? {
             let known = self.link.run(doing, move |connect| domain::find(connect, vm)).await?.is_some();
-            if !known && !self.is_in_hand(vm) {
+            if !known && !self.has_op_in_progress(vm) {
                 let detail = "files of a VM that libvirt does not know".into();
                 facts.push(Fact::Orphan(Orphan { name: format!("files of {}", domain_name(vm)), detail }));
             }
@@ -180,19 +180,21 @@ async fn forward_events(link: Weak<Link>, mut woken: mpsc::Receiver<Wake>, facts
     let doing = "following libvirt's events";
     while let Some(wake) = woken.recv().await {
         let observed = match wake {
-            Wake::Domain(vm) => match link.upgrade() {
-                Some(link) => link
-                    .run(doing, move |connect| domain::fact_of(connect, vm))
-                    .await
-                    .map(|fact| vec![fact.unwrap_or(Fact::VmGone { vm })]),
-                None => return,
-            },
+            Wake::Domain(vm) => {
+                let Some(link) = link.upgrade() else { return };
+                let fact = link.run(doing, move |connect| domain::fact_of(connect, vm)).await;
+                fact.map(|fact| vec![fact.unwrap_or(Fact::VmGone { vm })])
+            }
             Wake::Closed => observe_after_outage(&link, doing).await,
         };
 
         match observed {
             // Ignore a full or closed queue: the next observation reports these facts too.
-            Ok(observed) => observed.into_iter().for_each(|fact| drop(facts.try_send(fact))),
+            Ok(observed) => {
+                for fact in observed {
+                    let _ = facts.try_send(fact);
+                }
+            }
             Err(error) => tracing::debug!(%error, "a hint of libvirt came to nothing"),
         }
     }
@@ -275,7 +277,9 @@ impl Driver for Libvirt {
         let accelerator = self.server.accelerator;
         let read = || self.link.run(doing, move |connect| processor::read(connect, accelerator));
         // Without the processor fact, guests still run but cannot migrate live.
-        facts.extend(self.processor.get_or_try_init(read).await.ok().cloned().map(Fact::Processor));
+        if let Ok(processor) = self.processor.get_or_try_init(read).await {
+            facts.push(Fact::Processor(processor.clone()));
+        }
         Ok(facts)
     }
 

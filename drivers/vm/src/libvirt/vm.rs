@@ -74,20 +74,7 @@ impl Libvirt {
             }
             Some((record, state)) => match state {
                 State::Running | State::Paused if Directory::of(order.epoch).is_published() => {
-                    let resume = async {
-                        let vm = order.vm;
-                        match (state == State::Paused, order.is_paused) {
-                            (true, false) => self.resume(&doing, vm).await,
-                            (true, true) => {
-                                self.link
-                                    .run(&doing, move |connection| domain::activate_disks(connection, vm))
-                                    .await
-                            }
-                            (false, _) => Ok(()),
-                        }
-                    };
-
-                    self.connect_arrival(order, resume).await?;
+                    self.connect_arrival(order, self.resume_arrival(&doing, order, state)).await?;
                     if !order.is_paused {
                         self.adopt(&doing, order, record).await?;
                     }
@@ -112,6 +99,20 @@ impl Libvirt {
         }
 
         self.current_facts(&doing, order.vm).await
+    }
+
+    /// Resumes a guest that has migrated here. If it is to stay paused, only its disks are activated.
+    async fn resume_arrival(&self, doing: &str, order: &EnsureVm, state: State) -> Result<(), DriverError> {
+        if state != State::Paused {
+            return Ok(());
+        }
+
+        let vm = order.vm;
+        if order.is_paused {
+            self.link.run(doing, move |connect| domain::activate_disks(connect, vm)).await
+        } else {
+            self.resume(doing, vm).await
+        }
     }
 
     /// Pauses the guest. A paused guest cannot release a device, so device changes wait until it is resumed,
@@ -141,7 +142,7 @@ impl Libvirt {
     /// Gives a running guest its wanted devices, and records the generation. The reboot count is not updated,
     /// because the guest has not rebooted yet.
     async fn adopt(&self, doing: &str, order: &EnsureVm, record: Record) -> Result<(), DriverError> {
-        let noted = Record {
+        let updated = Record {
             generation: record.generation.max(order.generation),
             power: Power::Running,
             started_at: record.started_at.or_else(|| Some((self.config.clock)())),
@@ -149,14 +150,14 @@ impl Libvirt {
             ..record
         };
 
-        if noted.definition != record.definition {
+        if updated.definition != record.definition {
             self.plug(doing, order).await?;
             // Update the definition for the next start.
             let taps = self.config.connections.taps(order.vm).await?;
-            self.define(doing, order, &noted, &taps).await?;
+            self.define(doing, order, &updated, &taps).await?;
         }
 
-        if noted == record { Ok(()) } else { self.write(doing, noted).await }
+        if updated == record { Ok(()) } else { self.write(doing, updated).await }
     }
 
     async fn start(&self, doing: &str, order: &EnsureVm, reboots: u64) -> Result<(), DriverError> {
@@ -280,9 +281,9 @@ impl Libvirt {
 
         Directory::of(epoch).remove();
         let generation = record.generation.max(generation);
-        let noted = Record { generation, power: Power::Stopped, ..record };
-        if noted != record {
-            self.write(&doing, noted).await?;
+        let updated = Record { generation, power: Power::Stopped, ..record };
+        if updated != record {
+            self.write(&doing, updated).await?;
         }
         if state.is_active() {
             self.bring_down(&doing, vm, Duration::from_millis(grace_ms), reaction).await?;
@@ -308,29 +309,29 @@ impl Libvirt {
 
         let generation = record.generation.max(generation);
         if record.reboots >= reboots {
-            let noted = Record { generation, ..record };
-            if noted != record {
-                self.write(&doing, noted).await?;
+            let updated = Record { generation, ..record };
+            if updated != record {
+                self.write(&doing, updated).await?;
             }
             return self.current_facts(&doing, vm).await;
         }
 
         let power = if state.is_active() { Power::Rebooting } else { record.power };
-        let noted = Record { generation, reboots, power, ..record };
+        let updated = Record { generation, reboots, power, ..record };
         // A guest that is off needs no reboot, because its next start is a fresh boot anyway.
         if !state.is_active() {
-            self.write(&doing, noted).await?;
+            self.write(&doing, updated).await?;
             return self.current_facts(&doing, vm).await;
         }
 
         // Count the reboot only when the guest is off, so that an interrupted one is repeated.
         self.write(&doing, Record { power, ..record }).await?;
         self.bring_down(&doing, vm, Duration::from_millis(grace_ms), None).await?;
-        self.write(&doing, noted).await?;
+        self.write(&doing, updated).await?;
 
         let off = self.current_facts(&doing, vm).await?;
         self.settle_variables(&doing, vm, epoch).await?;
-        self.run(&doing, noted).await?;
+        self.run(&doing, updated).await?;
         Ok(crate::record::rebooted(&off, self.current_facts(&doing, vm).await?))
     }
 

@@ -42,7 +42,7 @@ const GUEST: &[u8] = include_bytes!("guest.bin");
 /// SeaBIOS does not boot from a disk that is smaller than a cylinder.
 const GUEST_DISK_BYTES: usize = 1 << 20;
 /// QEMU's exit code when the probe guest succeeds: `(0x10 << 1) | 1`.
-const CONTENT: i32 = 0x21;
+const SUCCESS_CODE: i32 = 0x21;
 /// Deadline of the KVM probe. A working KVM takes about a tenth of a second, which leaves a margin for a
 /// server under full load.
 const KVM_DEADLINE: Duration = Duration::from_secs(10);
@@ -108,14 +108,17 @@ async fn probe(dir: &Path) -> Result<Accelerator, String> {
     }
 
     let disk = guest_disk(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-    let kvm = match kvm_device {
-        true if failed_before => run_guest(&disk, Accelerator::Kvm, KVM_DEADLINE).await,
-        true => try_kvm(&disk).await,
-        false => Err("there is no /dev/kvm; is virtualisation switched on in the firmware?".into()),
+    let kvm = if !kvm_device {
+        Err("there is no /dev/kvm; is virtualisation switched on in the firmware?".into())
+    } else if failed_before {
+        run_guest(&disk, Accelerator::Kvm, KVM_DEADLINE).await
+    } else {
+        try_kvm(&disk).await
     };
 
     let judged = match kvm {
         Ok(()) => Ok((Accelerator::Kvm, None)),
+        // TCG has already worked with this kernel and QEMU.
         Err(why) if known.is_some() => Ok((Accelerator::Tcg, Some(why))),
         Err(why) => {
             run_guest(&disk, Accelerator::Tcg, TCG_DEADLINE).await.map(|()| (Accelerator::Tcg, Some(why)))
@@ -178,7 +181,7 @@ async fn run_guest(disk: &Path, accelerator: Accelerator, deadline: Duration) ->
 }
 
 fn judge(kind: &str, code: Option<i32>, stdout: &[u8], complaint: &[u8]) -> Result<(), String> {
-    if code == Some(CONTENT) && stdout == b"O" {
+    if code == Some(SUCCESS_CODE) && stdout == b"O" {
         return Ok(());
     }
     let complaint = String::from_utf8_lossy(complaint);
@@ -351,8 +354,8 @@ mod tests {
 
     #[test]
     fn only_a_content_guest_proves_an_accelerator() {
-        assert_eq!(judge("kvm", Some(CONTENT), b"O", b""), Ok(()));
-        for (code, said) in [(Some(0), &b"O"[..]), (Some(CONTENT), b""), (Some(35), b""), (None, b"O")] {
+        assert_eq!(judge("kvm", Some(SUCCESS_CODE), b"O", b""), Ok(()));
+        for (code, said) in [(Some(0), &b"O"[..]), (Some(SUCCESS_CODE), b""), (Some(35), b""), (None, b"O")] {
             let why = judge("kvm", code, said, b"x: warning: y\nx: error: z\n").expect_err("not content");
             assert!(why.contains("error: z"), "{why}");
         }

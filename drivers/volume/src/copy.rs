@@ -83,10 +83,6 @@ impl Turn {
     }
 }
 
-fn export(epoch: Epoch) -> String {
-    epoch.0.to_string()
-}
-
 /// Returns the head that may currently write to the replica, as recorded in the file `serves`.
 pub fn served(paths: &Paths, volume: ResourceId) -> Option<Serves> {
     let text = fs::read_to_string(paths.running(volume).join("serves")).ok()?;
@@ -96,7 +92,7 @@ pub fn served(paths: &Paths, volume: ResourceId) -> Option<Serves> {
 
 /// Disconnects all heads, then serves the given one. The caller holds the replica's lock ([`Turn`]).
 pub async fn serve(paths: &Paths, volume: ResourceId, head: Option<Serves>) -> io::Result<()> {
-    let note = |head: Serves| {
+    let record_head = |head: Serves| {
         scp_host::file::write_private(
             paths.running(volume).join("serves"),
             format!("{} {}", head.epoch.0, head.node),
@@ -108,7 +104,7 @@ pub async fn serve(paths: &Paths, volume: ResourceId, head: Option<Serves>) -> i
         // file exists.
         scp_host::file::write_private(paths.running(volume).join("serves"), "")?;
         native::request(paths, volume, Request::Serve(head.map(|head| head.epoch))).await?;
-        return head.map_or(Ok(()), note);
+        return head.map_or(Ok(()), record_head);
     }
 
     let mut monitor = Monitor::open(&paths.copy_monitor(volume)).await?;
@@ -117,10 +113,10 @@ pub async fn serve(paths: &Paths, volume: ResourceId, head: Option<Serves>) -> i
     let Some(head @ Serves { epoch, .. }) = head else { return Ok(()) };
     let export = json!({
         "type": "nbd", "id": format!("{HEAD}{}", epoch.0), "node-name": frozen::top(&mut monitor).await?,
-        "name": export(epoch), "writable": true, "allocation-depth": true,
+        "name": export_of(epoch), "writable": true, "allocation-depth": true,
     });
     monitor.order("block-export-add", export).await?;
-    note(head)
+    record_head(head)
 }
 
 /// Ends the exports that heads write through. When this returns, everything they sent has been executed or
@@ -175,8 +171,9 @@ impl Copies {
 
             // Report a daemon as not running if its file has been replaced, so that the next op restarts it.
             let is_running = is_running && !matches!(files.verify(), Ok(None));
-            let file = if is_running && Some(epoch) == newest { self.file_fact(volume) } else { None };
-            let head = if is_running && Some(epoch) == newest { served(&self.paths, volume) } else { None };
+            let has_process = is_running && Some(epoch) == newest;
+            let file = if has_process { self.file_fact(volume) } else { None };
+            let head = if has_process { served(&self.paths, volume) } else { None };
             let serves = head.map(|head| head.epoch);
             let size_mib = size >> 20;
 
@@ -364,34 +361,39 @@ impl Copies {
             ReplicaFiles::new(&self.paths, order.volume, order.epoch).confirm_base()?;
         }
 
-        let (half, name) =
-            if order.storage.format == ReplicaFormat::Qcow2 || self.adopts_file(order, &place)? {
-                let half = self.half(order, dir, &place)?;
-                if let Some((user, group)) = user() {
-                    chown(&half, Some(user), Some(group))?;
-                }
-                (half, DISK)
-            } else {
-                let copies = self.clone();
-                let order = order.clone();
-                let within = place.clone();
-                let create = move || {
-                    native::block_on(async {
-                        copies.create_store(&order, &within, order.size_mib << 20).await.map(drop)
-                    })
-                };
+        let is_qcow2 = order.storage.format == ReplicaFormat::Qcow2 || self.adopts_file(order, &place)?;
+        let (unfinished, name) = if is_qcow2 {
+            let unfinished = self.create_unfinished_qcow2(order, dir, &place)?;
+            if let Some((user, group)) = user() {
+                chown(&unfinished, Some(user), Some(group))?;
+            }
+            (unfinished, DISK)
+        } else {
+            (self.create_unfinished_native(order, &place).await?, native::FILE)
+        };
 
-                tokio::task::spawn_blocking(create).await.map_err(io::Error::other)??;
-                (place.join(native::UNFINISHED), native::FILE)
-            };
-
-        close_to_others(&half)?;
-        fs::File::open(&half)?.sync_all()?;
-        stamp::stamp_new(&place, &half)?;
-        fs::rename(&half, place.join(name))?;
+        close_to_others(&unfinished)?;
+        fs::File::open(&unfinished)?.sync_all()?;
+        stamp::stamp_new(&place, &unfinished)?;
+        fs::rename(&unfinished, place.join(name))?;
         sync_dir(&place)?;
         place::link(&place, dir)?;
         sync_dir(dir)
+    }
+
+    /// Creates a file in the platform's format under its temporary name, and returns its path.
+    async fn create_unfinished_native(&self, order: &EnsureReplica, place: &Path) -> io::Result<PathBuf> {
+        let copies = self.clone();
+        let order = order.clone();
+        let within = place.to_owned();
+        let create = move || {
+            native::block_on(async {
+                copies.create_store(&order, &within, order.size_mib << 20).await.map(drop)
+            })
+        };
+
+        tokio::task::spawn_blocking(create).await.map_err(io::Error::other)??;
+        Ok(place.join(native::UNFINISHED))
     }
 
     /// Starts the replica's process, which serves no head yet.
@@ -500,7 +502,7 @@ pub fn user() -> Option<(u32, u32)> {
 
 /// The name of the NBD export for the head with this epoch.
 pub fn export_of(epoch: Epoch) -> String {
-    export(epoch)
+    epoch.0.to_string()
 }
 
 /// Whether a head may write to this node's replica.

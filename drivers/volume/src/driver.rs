@@ -206,10 +206,7 @@ impl Volumes {
         let LastHead { epoch, ended } = self.last_head(volume)?;
         let is_starting = self.is_starting(volume);
         let is_alive = process::find(&self.head_pid(volume)).is_some();
-        let said = match is_alive {
-            true => orders::ask(&self.paths().head_socket(volume)).await.ok(),
-            false => None,
-        };
+        let said = if is_alive { orders::ask(&self.paths().head_socket(volume)).await.ok() } else { None };
 
         let run = match (ended, is_alive, said) {
             (Some(Ended::InOrder), ..) => HeadRun::Closed,
@@ -283,7 +280,9 @@ impl Volumes {
         let published: BTreeMap<_, _> =
             published.map(|(volume, status)| (volume, Status { snapshots: None, ..status })).collect();
         let before = std::mem::replace(&mut *lock(&self.published), published.clone());
-        published.iter().for_each(|(volume, status)| status.log_changes(*volume, before.get(volume)));
+        for (volume, status) in &published {
+            status.log_changes(*volume, before.get(volume));
+        }
 
         for volume in &volumes {
             let running = self.paths().running(*volume);
@@ -293,13 +292,11 @@ impl Volumes {
             // Only a qcow2 daemon has a tripwire (a watch for foreign changes to its file), and it publishes
             // no status.
             let is_changed = || !published.contains_key(volume) && tripwire::is_triggered(&pid);
-            if is_serving && (process::find(&pid).is_none() || is_changed())
-                || published.get(volume) != before.get(volume)
-            {
-                self.replica_facts(vec![*volume])
-                    .await?
-                    .into_iter()
-                    .for_each(|fact| drop(self.facts.try_send(fact)));
+            let is_broken = is_serving && (process::find(&pid).is_none() || is_changed());
+            if is_broken || published.get(volume) != before.get(volume) {
+                for fact in self.replica_facts(vec![*volume]).await? {
+                    let _ = self.facts.try_send(fact);
+                }
             }
         }
 
@@ -493,8 +490,10 @@ impl Driver for Volumes {
 
         for volume in volumes {
             // Do not report a head that we stopped: only the record of its epoch remains.
-            if self.last_head(volume).is_some_and(|head| head.ended.is_none()) {
-                facts.extend(self.head_fact(volume).await.map(Fact::Head));
+            if self.last_head(volume).is_some_and(|head| head.ended.is_none())
+                && let Some(head) = self.head_fact(volume).await
+            {
+                facts.push(Fact::Head(head));
             }
         }
 

@@ -136,7 +136,7 @@ enum Hello {
     Other(String),
 }
 
-async fn hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Hello> {
+async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Hello> {
     let line = gateway::read_request(stream).await?;
     let unknown = || io::Error::other("nobody understands what it wants");
     match line.split(' ').collect::<Vec<_>>()[..] {
@@ -159,17 +159,18 @@ async fn hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Hello> {
 
 impl Gate {
     async fn local(&self, mut stream: UnixStream) {
-        let answer = match hello(&mut stream).await {
+        let answer = match read_hello(&mut stream).await {
             Ok(Hello::Open(volume, epoch)) => self.admit(volume, (self.me, epoch)).await,
             Ok(Hello::Freeze(volume)) => {
-                if let Err(error) = self.show(volume, stream).await {
+                if let Err(error) = self.serve_frozen(volume, stream).await {
                     tracing::warn!(%volume, %error, "a snapshot broke off");
                 }
                 return;
             }
             Ok(Hello::Marks(volume, epoch)) => {
                 let served = marks::serve(stream, &self.config.paths, volume, (self.me, epoch)).await;
-                if let Some(error) = served.err().filter(|error| error.kind() != io::ErrorKind::UnexpectedEof)
+                if let Err(error) = served
+                    && error.kind() != io::ErrorKind::UnexpectedEof
                 {
                     tracing::warn!(%volume, %error, "cannot read or store a replica's mark");
                 }
@@ -199,7 +200,7 @@ impl Gate {
     }
 
     async fn serve(&self, node: NodeId, mut stream: impl Stream + 'static) -> io::Result<()> {
-        match hello(&mut stream).await? {
+        match read_hello(&mut stream).await? {
             Hello::Ping => echo(stream).await,
             Hello::Snapshot(call) => call.serve(&self.config.paths, stream).await,
             Hello::Switching(volume) => {
@@ -208,27 +209,21 @@ impl Gate {
             Hello::Replaced(volume) => {
                 reply(&mut stream, &replace::ensure_done(&self.config.paths, volume)).await
             }
-            Hello::Freeze(volume) => self.show(volume, stream).await,
+            Hello::Freeze(volume) => self.serve_frozen(volume, stream).await,
             Hello::Marks(volume, epoch) => {
                 marks::serve(stream, &self.config.paths, volume, (node, epoch)).await
             }
             Hello::Other(wanted) if wanted.split(' ').next() == Some(relay::REQUEST) => {
                 relay::serve(node, &wanted, stream).await
             }
-            Hello::Other(wanted) => {
-                let opened = self.others.open(&wanted).await;
-                let (other, answer) = match opened {
-                    Ok(other) => (Some(other), Ok(())),
-                    Err(error) => (None, Err(error)),
-                };
-                reply(&mut stream, &answer).await?;
-
-                match other {
-                    Some(other) => gateway::pass_to_other(stream, other).await,
-                    // There is nothing to relay. The requester has the reason in the reply above, and will reconnect.
-                    None => Ok(()),
+            Hello::Other(wanted) => match self.others.open(&wanted).await {
+                Ok(other) => {
+                    reply(&mut stream, &Ok(())).await?;
+                    gateway::pass_to_other(stream, other).await
                 }
-            }
+                // There is nothing to relay. The requester gets the reason, and will reconnect.
+                Err(error) => reply(&mut stream, &Err(error)).await,
+            },
             Hello::Look(volume, epoch) => {
                 let admitted = self.check(volume, (node, epoch));
                 reply(&mut stream, &admitted).await?;
@@ -255,7 +250,7 @@ impl Gate {
     }
 
     /// Serves the replica's current contents to a reader, until the reader is done.
-    async fn show(
+    async fn serve_frozen(
         &self,
         volume: ResourceId,
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -274,25 +269,23 @@ impl Gate {
         }
 
         let frozen = self.store.freeze(volume).await;
-        let shown = async {
+        let served = async {
             reply(&mut stream, &frozen).await?;
             frozen?;
             pass(stream, UnixStream::connect(paths.copy_socket(volume)).await?).await
         };
 
-        let shown = shown.await;
+        let served = served.await;
         let ended = self.store.thaw(volume).await;
         lock(&self.frozen).remove(&volume);
-        shown.and(ended)
+        served.and(ended)
     }
 
     fn check(&self, volume: ResourceId, head: (NodeId, Epoch)) -> io::Result<()> {
-        match copy::admits(&self.config.paths, volume, head) {
-            true => Ok(()),
-            false => {
-                Err(io::Error::new(io::ErrorKind::PermissionDenied, "the copy is not served to this head"))
-            }
+        if copy::admits(&self.config.paths, volume, head) {
+            return Ok(());
         }
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, "the copy is not served to this head"))
     }
 
     /// Admits a head's new connection. When this returns, everything that the head sent on an earlier

@@ -31,7 +31,12 @@ impl Copies {
 
     /// Creates the replica's initial file on its base image. It is empty, or has what a VM wrote to its disk
     /// before that became a volume.
-    pub(super) fn half(&self, order: &EnsureReplica, dir: &Path, place: &Path) -> io::Result<PathBuf> {
+    pub(super) fn create_unfinished_qcow2(
+        &self,
+        order: &EnsureReplica,
+        dir: &Path,
+        place: &Path,
+    ) -> io::Result<PathBuf> {
         let taken = place.join(TAKEN);
         if let Some(file) = order.file {
             // Take over the VM's overlay file. It is missing if an earlier attempt has already moved it, or
@@ -42,7 +47,7 @@ impl Copies {
         }
 
         let is_taken = taken.exists();
-        let half = if is_taken { taken } else { place.join("half.qcow2") };
+        let unfinished = if is_taken { taken } else { place.join("half.qcow2") };
         let mut command = Command::new("qemu-img");
         command.args([if is_taken { "rebase" } else { "create" }, "-q", "-f", "qcow2"]);
 
@@ -50,13 +55,13 @@ impl Copies {
             // Do not open the base image (`-u`), because its path differs when the replica's file is on another disk.
             command.args(["-u", "-F", format_word(*format), "-b"]).arg(dir.join(BASE));
         }
-        command.arg(&half);
+        command.arg(&unfinished);
 
         if !is_taken {
             command.arg(format!("{}M", order.size_mib));
         }
 
-        blocking::run(&mut command).map(|_| half)
+        blocking::run(&mut command).map(|_| unfinished)
     }
 
     pub(super) async fn start_qcow2(&self, order: &EnsureReplica, dir: &Path) -> io::Result<()> {
@@ -66,12 +71,15 @@ impl Copies {
 
         let unguarded = |error: &io::Error| tracing::warn!(%error, "writes of other programs to a replica will not be noticed");
         let tripwire = tripwire::set(&dir.join(DISK)).inspect_err(unguarded).ok();
+
+        let own_cache = cache_of(&place::dir_of_file(dir))?;
+        let base_cache = cache_of(dir)?;
         let mut command = Command::new("qemu-storage-daemon");
         command
             .arg("--chardev")
             .arg(format!("socket,id=monitor,path={},server=on,wait=off", monitor.display()))
             .args(["--monitor", "chardev=monitor", "--blockdev"])
-            .arg(blockdev(order, dir, [cache_of(&place::dir_of_file(dir))?, cache_of(dir)?]).to_string())
+            .arg(blockdev(order, dir, own_cache, base_cache).to_string())
             .arg("--nbd-server")
             .arg(format!("addr.type=unix,addr.path={}", socket.display()));
         daemon.start_holding(&command, tripwire)?;
@@ -88,7 +96,7 @@ impl Copies {
 }
 
 /// The full block graph of a replica, so that nothing that a file says about itself is trusted.
-fn blockdev(order: &EnsureReplica, dir: &Path, [own, of_base]: [DiskCache; 2]) -> Value {
+fn blockdev(order: &EnsureReplica, dir: &Path, own_cache: DiskCache, base_cache: DiskCache) -> Value {
     let file = |name: &str, cache: DiskCache, is_read_only: bool| {
         let (cache, aio) = match cache {
             DiskCache::Direct => (json!({ "direct": true }), "native"),
@@ -101,9 +109,9 @@ fn blockdev(order: &EnsureReplica, dir: &Path, [own, of_base]: [DiskCache; 2]) -
     };
 
     let backing = order.base.map(
-        |(format, _)| json!({ "driver": format_word(format), "read-only": true, "file": file(BASE, of_base, true) }),
+        |(format, _)| json!({ "driver": format_word(format), "read-only": true, "file": file(BASE, base_cache, true) }),
     );
-    json!({ "driver": "qcow2", "node-name": NODE, "discard": "unmap", "file": file(DISK, own, false), "backing": backing })
+    json!({ "driver": "qcow2", "node-name": NODE, "discard": "unmap", "file": file(DISK, own_cache, false), "backing": backing })
 }
 
 fn format_word(format: ImageFormat) -> &'static str {

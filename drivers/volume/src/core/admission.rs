@@ -159,18 +159,23 @@ impl Core {
         };
 
         if self.replicas.values().filter(|replica| replica.role == Role::InSync).all(has_failed) {
-            self.replicas.values_mut().for_each(|replica| replica.evidence.is_superseded = false);
+            for replica in self.replicas.values_mut() {
+                replica.evidence.is_superseded = false;
+            }
             self.marking.has_selected &= self.is_ready;
         }
     }
 
     fn candidates(&self) -> BTreeMap<NodeId, Candidate> {
         let candidate = |replica: &Replica| {
-            let presence = match replica.evidence.offer {
-                _ if replica.is_connected => Presence::Admitted,
-                Some(proof) => Presence::Offered(proof),
-                None if replica.evidence.is_away || self.marking.ticks >= AWAITED_TICKS => Presence::Away,
-                None => Presence::Awaited,
+            let presence = if replica.is_connected {
+                Presence::Admitted
+            } else if let Some(proof) = replica.evidence.offer {
+                Presence::Offered(proof)
+            } else if replica.evidence.is_away || self.marking.ticks >= AWAITED_TICKS {
+                Presence::Away
+            } else {
+                Presence::Awaited
             };
             Candidate { expected: replica.evidence.mark, presence }
         };

@@ -132,15 +132,15 @@ impl Core {
     pub(super) fn copied(&mut self, ticket: Ticket) {
         let copy = self.copies.get_mut(&ticket).expect("the copy was found before");
         let Copy { range, target, is_checksum_only, .. } = *copy;
-        if copy.source.take().is_some() {
-            return match is_checksum_only {
-                true => self.send(
-                    target,
-                    ticket,
-                    Action::ExpectChecksum { node: target, ticket, offset: range.from },
-                ),
-                false => self.send_command(target, ticket, Command::Write(range)),
-            };
+        let was_reading = copy.source.take().is_some();
+        if was_reading {
+            if is_checksum_only {
+                let action = Action::ExpectChecksum { node: target, ticket, offset: range.from };
+                self.send(target, ticket, action);
+            } else {
+                self.send_command(target, ticket, Command::Write(range));
+            }
+            return;
         }
 
         if let Some(replica) = self.replicas.get_mut(&target) {
@@ -209,7 +209,9 @@ impl Core {
     pub(super) fn drop_seals(&mut self, node: NodeId) {
         let seals = self.requests.iter().filter(|(_, request)| request.origin == Origin::Seal(node));
         let seals: Vec<Ticket> = seals.map(|(ticket, _)| *ticket).collect();
-        seals.into_iter().for_each(|ticket| self.forget(ticket));
+        for ticket in seals {
+            self.forget(ticket);
+        }
     }
 
     pub(super) fn sealed(&mut self, node: NodeId) {
@@ -234,10 +236,10 @@ impl Core {
 
     /// Bytes that stale replicas still lack, as far as that is known.
     pub fn missing_bytes(&self) -> u64 {
-        let of = |replica: &Replica| match &replica.role {
+        let missing_of = |replica: &Replica| match &replica.role {
             Role::Copying { missing, .. } => missing.bytes(),
             Role::InSync | Role::Sealing => 0,
         };
-        self.replicas.values().map(of).sum()
+        self.replicas.values().map(missing_of).sum()
     }
 }

@@ -292,7 +292,9 @@ impl Core {
         for node in gone {
             self.lost(node);
             self.replicas.remove(&node);
-            self.requests.values_mut().for_each(|request| request.forget(node));
+            for request in self.requests.values_mut() {
+                request.forget(node);
+            }
         }
 
         for (node, copied) in &order.replicas {
@@ -324,8 +326,9 @@ impl Core {
     /// head's unflushed writes are flushed first, so that nothing that the guest reads can be lost later.
     fn open(&mut self) {
         let mut in_sync = self.replicas.values().filter(|replica| replica.role == Role::InSync).peekable();
-        let are_all_there = in_sync.peek().is_some() && in_sync.all(|replica| replica.was_connected);
-        if are_all_there && !std::mem::replace(&mut self.is_opening, true) {
+        let were_all_connected = in_sync.peek().is_some() && in_sync.all(|replica| replica.was_connected);
+        if were_all_connected && !self.is_opening {
+            self.is_opening = true;
             self.ask(Command::Flush, Origin::Own);
         }
     }
@@ -360,10 +363,11 @@ impl Core {
     pub fn lost(&mut self, node: NodeId) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         replica.evidence.offer = None;
-        if !std::mem::replace(&mut replica.is_connected, false) {
+        if !replica.is_connected {
             return;
         }
 
+        replica.is_connected = false;
         for ticket in std::mem::take(&mut replica.owed) {
             self.replays.remove(&ticket);
         }
@@ -379,7 +383,9 @@ impl Core {
 
         self.drop_copies(node);
         self.drop_seals(node);
-        self.requests.values_mut().for_each(|request| request.forget(node));
+        for request in self.requests.values_mut() {
+            request.forget(node);
+        }
         self.reroute();
         self.review();
     }
@@ -399,15 +405,19 @@ impl Core {
             return self.advance();
         }
 
-        match (self.copies.contains_key(&ticket), result) {
-            (true, Ok(())) => self.copied(ticket),
-            (true, Err(DAMAGED)) if self.copies[&ticket].source == Some(node) => {
-                self.source_is_damaged(node, ticket)
+        if let Some(copy) = self.copies.get(&ticket) {
+            let is_source = copy.source == Some(node);
+            match result {
+                Ok(()) => self.copied(ticket),
+                Err(DAMAGED) if is_source => self.source_is_damaged(node, ticket),
+                Err(_) => self.not_copied(node, ticket),
             }
-            (true, Err(_)) => self.not_copied(node, ticket),
-            (false, Ok(())) => self.done(node, ticket),
-            (false, Err(DAMAGED)) if self.is_read(ticket) => self.read_elsewhere(node, ticket),
-            (false, Err(errno)) => self.failed(node, ticket, errno),
+        } else {
+            match result {
+                Ok(()) => self.done(node, ticket),
+                Err(DAMAGED) if self.is_read(ticket) => self.read_elsewhere(node, ticket),
+                Err(errno) => self.failed(node, ticket, errno),
+            }
         }
 
         self.pump(node);

@@ -54,9 +54,10 @@ pub(super) enum Comparison {
 
 impl Replica {
     pub(super) fn new(copied: &Copied, required: Mark) -> Self {
-        let role = match copied.is_in_sync {
-            true => Role::InSync,
-            false => Role::Copying { missing: Blocks::default(), comparison: Comparison::Due },
+        let role = if copied.is_in_sync {
+            Role::InSync
+        } else {
+            Role::Copying { missing: Blocks::default(), comparison: Comparison::Due }
         };
 
         Self {
@@ -85,14 +86,22 @@ impl Replica {
     }
 }
 
+/// The parts of `range` that none of the `covered` ranges contains.
+fn uncovered_parts(range: Range, covered: &[Range]) -> Vec<Range> {
+    let mut parts = vec![range];
+    for other in covered.iter().filter(|other| other.overlaps(range)) {
+        parts = parts.into_iter().flat_map(|part| part.without(*other)).collect();
+    }
+    parts
+}
+
 impl Core {
     /// Everything that was written and is not known to be flushed.
     pub(super) fn unflushed(&self) -> Blocks {
         let mut blocks = Blocks::default();
-        self.requests
-            .values()
-            .filter_map(|request| request.command.changes())
-            .for_each(|range| blocks.insert(range));
+        for range in self.requests.values().filter_map(|request| request.command.changes()) {
+            blocks.insert(range);
+        }
         blocks
     }
 
@@ -101,14 +110,17 @@ impl Core {
         let mut lacks = self.unflushed();
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         lacks.extend(&std::mem::take(&mut replica.unflushed));
-        replica.single_blocks.drain(..).for_each(|offset| lacks.insert(super::repair::block_at(offset)));
+        for offset in replica.single_blocks.drain(..) {
+            lacks.insert(super::repair::block_at(offset));
+        }
 
         let mut known = Comparison::Done;
         if let Role::Copying { missing, comparison } = &replica.role {
             lacks.extend(missing);
             known = *comparison;
         }
-        if std::mem::take(&mut replica.evidence.needs_comparison) {
+        if replica.evidence.needs_comparison {
+            replica.evidence.needs_comparison = false;
             known = Comparison::Due;
         }
 
@@ -134,10 +146,7 @@ impl Core {
         let mut again = Vec::new();
         for (ticket, request) in self.requests.iter_mut().rev().filter(|(_, request)| request.is_begun) {
             if let Some(range) = request.command.changes() {
-                let overlapping = covered.iter().filter(|newer| newer.overlaps(range));
-                let left = overlapping.fold(vec![range], |left, newer| {
-                    left.into_iter().flat_map(|part| part.without(*newer)).collect()
-                });
+                let left = uncovered_parts(range, &covered);
                 parts.extend(left.into_iter().map(|part| (*ticket, request.command.within(part))));
                 covered.push(range);
                 again.push(*ticket);

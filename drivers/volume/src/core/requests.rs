@@ -47,8 +47,6 @@ pub(super) enum Origin {
 
 impl Request {
     fn new(command: Command, origin: Origin, mark: Option<Mark>) -> Self {
-        let open = Vec::new();
-        let done_by = Vec::new();
         Self {
             command,
             origin,
@@ -56,8 +54,8 @@ impl Request {
             is_begun: false,
             is_answered: false,
             moment: 0,
-            open,
-            done_by,
+            open: Vec::new(),
+            done_by: Vec::new(),
             is_flushed: false,
             damaged_on: Vec::new(),
             zeroes_damage: false,
@@ -100,12 +98,15 @@ impl Core {
     pub(super) fn ask(&mut self, command: Command, origin: Origin) -> Ticket {
         let ticket = self.next_ticket();
         let mark = if origin == Origin::Guest { None } else { Some(self.marking.next()) };
-        self.marking.is_due &= origin != Origin::Own;
+        if origin == Origin::Own {
+            self.marking.is_due = false;
+        }
         self.requests.insert(ticket, Request::new(command, origin, mark));
 
-        match self.is_held_up(command, self.waiting.len()) {
-            true => self.waiting.push_back(ticket),
-            false => self.begin(ticket),
+        if self.is_held_up(command, self.waiting.len()) {
+            self.waiting.push_back(ticket);
+        } else {
+            self.begin(ticket);
         }
 
         ticket
@@ -124,9 +125,10 @@ impl Core {
             changes && other.range().is_some_and(|other| other.overlaps(range))
         };
 
-        let waiting = self.waiting.iter().take(waiting_before).filter_map(|ticket| self.requests.get(ticket));
+        let mut waiting =
+            self.waiting.iter().take(waiting_before).filter_map(|ticket| self.requests.get(ticket));
         self.busy.iter().any(|(_, other)| is_in_the_way(*other))
-            || waiting.into_iter().any(|request| is_in_the_way(request.command))
+            || waiting.any(|request| is_in_the_way(request.command))
     }
 
     /// Starts the waiting requests that can start now.
@@ -134,12 +136,11 @@ impl Core {
         let mut at = 0;
         while let Some(ticket) = self.waiting.get(at).copied() {
             let command = self.requests.get(&ticket).expect("what waits is known").command;
-            match self.is_held_up(command, at) {
-                true => at += 1,
-                false => {
-                    self.waiting.remove(at);
-                    self.begin(ticket);
-                }
+            if self.is_held_up(command, at) {
+                at += 1;
+            } else {
+                self.waiting.remove(at);
+                self.begin(ticket);
             }
         }
     }
@@ -196,7 +197,9 @@ impl Core {
 
     fn pump_all(&mut self) {
         let nodes: Vec<NodeId> = self.replicas.keys().copied().collect();
-        nodes.into_iter().for_each(|node| self.pump(node));
+        for node in nodes {
+            self.pump(node);
+        }
     }
 
     /// A replica to read from.
@@ -253,17 +256,23 @@ impl Core {
         };
         let lost: Vec<Ticket> =
             self.requests.iter().filter(|(_, request)| is_lost(request)).map(|(ticket, _)| *ticket).collect();
-        lost.into_iter().for_each(|ticket| self.route(ticket));
+        for ticket in lost {
+            self.route(ticket);
+        }
     }
 
     /// Re-evaluates all requests after a replica connected, was lost or changed its role.
     pub(super) fn review(&mut self) {
         self.pump_all();
         let open: Vec<Ticket> = self.requests.keys().copied().collect();
-        open.into_iter().for_each(|ticket| self.settle(ticket));
+        for ticket in open {
+            self.settle(ticket);
+        }
         self.compare_all();
         let nodes: Vec<NodeId> = self.replicas.keys().copied().collect();
-        nodes.into_iter().for_each(|node| self.seal(node));
+        for node in nodes {
+            self.seal(node);
+        }
         self.advance();
     }
 
@@ -296,9 +305,10 @@ impl Core {
                 }
             }
             Command::Write(_) | Command::Zero(_) => {
-                let is_done = match scp_mutant::on("one-replica-suffices") {
-                    true => !request.done_by.is_empty(),
-                    false => needed.all(|node| request.done_by.contains(node)),
+                let is_done = if scp_mutant::on("one-replica-suffices") {
+                    !request.done_by.is_empty()
+                } else {
+                    needed.all(|node| request.done_by.contains(node))
                 };
 
                 if !request.is_answered && is_done {
@@ -327,24 +337,29 @@ impl Core {
                 if is_done {
                     let origin = request.origin;
                     let began = request.moment;
-                    match origin {
-                        Origin::Guest | Origin::Own | Origin::Closing => {
-                            self.is_ready = true;
-                            // Keep the retained writes after a guest's flush. Such a flush stores no flush
-                            // number (mark) on the replicas, so a replica restored to a point just before it
-                            // would still be admitted, and would need these writes again.
-                            if origin != Origin::Guest {
-                                self.flushed(began);
-                            }
-                            self.compare_all();
-                        }
-                        Origin::Seal(node) => self.sealed(node),
-                    }
-
-                    self.finish(ticket, Ok(()));
+                    self.finish_flush(ticket, origin, began);
                 }
             }
         }
+    }
+
+    /// Finishes a flush that every replica which it concerns has executed.
+    fn finish_flush(&mut self, ticket: Ticket, origin: Origin, began: u64) {
+        match origin {
+            Origin::Guest | Origin::Own | Origin::Closing => {
+                self.is_ready = true;
+                // Keep the retained writes after a guest's flush. Such a flush stores no flush number (mark) on the
+                // replicas, so a replica restored to a point just before it would still be admitted, and would need
+                // these writes again.
+                if origin != Origin::Guest {
+                    self.flushed(began);
+                }
+                self.compare_all();
+            }
+            Origin::Seal(node) => self.sealed(node),
+        }
+
+        self.finish(ticket, Ok(()));
     }
 
     /// Records that all writes acknowledged before the flush began are durable on all replicas.

@@ -120,7 +120,9 @@ fn listen(socket: &Path) -> io::Result<UnixListener> {
 /// Must run within a `LocalSet`.
 pub(crate) async fn run(config: Config) -> io::Result<()> {
     scp_host::keys::forbid_core_dumps();
-    config.scrub_lock.parent().map(scp_host::background::join).transpose()?;
+    if let Some(dir) = config.scrub_lock.parent() {
+        scp_host::background::join(dir)?;
+    }
 
     let control = listen(&config.control)?;
     let first = scp_host::patience::timeout(OPENED_WITHIN, control::accept_open(&control)).await;

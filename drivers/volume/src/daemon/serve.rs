@@ -41,6 +41,9 @@ const REPAIR_POLL: Duration = Duration::from_millis(250);
 const ENTRIES_MAX: u32 = (scp_replica_file::REGION_BYTES / scp_replica_file::BLOCK_BYTES) as u32;
 /// The flag of a request for the status of one extent only.
 const ONE_EXTENT: u8 = 1 << 3;
+/// `EINVAL` and `ENOSPC` of `errno.h`.
+const INVALID: Errno = 22;
+const NO_SPACE: Errno = 28;
 
 #[derive(Debug, thiserror::Error)]
 #[error("a block is unverified since a crash")]
@@ -169,6 +172,7 @@ async fn read_requests(
         let answers = answers.clone();
         connection.start(request, payload, move |connection, mut result| {
             if request.kind == Kind::BlockStatus && header[5] & ONE_EXTENT != 0 {
+                // Keep the context's id (4 bytes) and the first extent (8 bytes).
                 result = result.map(|status| Buffer::from(&status[..12]));
             }
             let (header, body) = connection.encode(request, result);
@@ -377,43 +381,55 @@ impl Connection {
     async fn status(&self, from: u64, bytes: u64) -> io::Result<Buffer> {
         let to = from.saturating_add(bytes);
         let context = if bytes > 0 && to <= self.session.offer.size { self.session.context } else { None };
-        let extents: Vec<(u64, u64)> =
-            match (context.ok_or(io::ErrorKind::InvalidInput)?, &self.session.offer.export) {
-                (Context::Changes, _) => {
-                    let chunks =
-                        (from / CHUNK_BYTES..to.div_ceil(CHUNK_BYTES)).map(|chunk| chunk * CHUNK_BYTES);
-                    let extent = |start: u64| {
-                        (
-                            (start + CHUNK_BYTES).min(to) - start.max(from),
-                            self.daemon.replica.has_changed(start).into(),
-                        )
-                    };
-                    chunks.map(extent).collect()
-                }
-                // Report the whole range of a snapshot as data, because any part of it may hold data.
-                (context, Export::Snapshot(_) | Export::Durable { .. }) => {
-                    vec![(bytes, u64::from(context == Context::Depth))]
-                }
-                (context, Export::Head(_) | Export::Conversion) => {
-                    // If this replica has no base image, report its holes as its own blocks, so that a resync
-                    // covers them. A replica that is not flattened yet may still read image data there.
-                    let owns_holes = matches!(self.session.offer.export, Export::Head(_))
-                        && self.daemon.store().header().image_bytes == 0;
-                    let flags = |source: Source| match (context == Context::Depth, source) {
-                        (true, Source::Hole) if owns_holes => 1,
-                        (true, Source::Hole) | (false, Source::Data | Source::Image) => 0,
-                        (true, Source::Data | Source::Zeroed) => 1,
-                        (true, Source::Image) => 2,
-                        (false, Source::Hole | Source::Zeroed) => 3,
-                    };
-
-                    let extents = self.daemon.store().extents(from..to).await?;
-                    extents.into_iter().map(|Extent { bytes, source }| (bytes, flags(source))).collect()
-                }
-            };
+        let context = context.ok_or(io::ErrorKind::InvalidInput)?;
+        let extents = match (context, &self.session.offer.export) {
+            (Context::Changes, _) => self.changed_extents(from, to),
+            // Report the whole range of a snapshot as data, because any part of it may hold data.
+            (_, Export::Snapshot(_) | Export::Durable { .. }) => {
+                vec![(bytes, u64::from(context == Context::Depth))]
+            }
+            (_, Export::Head(_) | Export::Conversion) => self.stored_extents(context, from, to).await?,
+        };
 
         let extents = numbers(extents.into_iter().map(|(bytes, flags)| bytes << 32 | flags));
         Ok(Buffer::from(&[&[0; 4][..], &extents[..]].concat()[..]))
+    }
+
+    /// The length of each chunk's part of a range, with the flag 1 if the chunk has changed.
+    fn changed_extents(&self, from: u64, to: u64) -> Vec<(u64, u64)> {
+        let extent = |chunk: u64| {
+            let start = chunk * CHUNK_BYTES;
+            let bytes = (start + CHUNK_BYTES).min(to) - start.max(from);
+            (bytes, u64::from(self.daemon.replica.has_changed(start)))
+        };
+        (from / CHUNK_BYTES..to.div_ceil(CHUNK_BYTES)).map(extent).collect()
+    }
+
+    /// The length and flags of each extent of the replica's current contents.
+    async fn stored_extents(&self, context: Context, from: u64, to: u64) -> io::Result<Vec<(u64, u64)>> {
+        // If this replica has no base image, report its holes as its own blocks, so that a resync
+        // covers them. A replica that is not flattened yet may still read image data there.
+        let owns_holes = matches!(self.session.offer.export, Export::Head(_))
+            && self.daemon.store().header().image_bytes == 0;
+        let flags = |source: Source| {
+            if context == Context::Depth {
+                // The layer that has the block: none, the replica, or its image.
+                match source {
+                    Source::Hole => u64::from(owns_holes),
+                    Source::Data | Source::Zeroed => 1,
+                    Source::Image => 2,
+                }
+            } else {
+                // The two bits are NBD's "hole" and "zero".
+                match source {
+                    Source::Data | Source::Image => 0,
+                    Source::Hole | Source::Zeroed => 0b11,
+                }
+            }
+        };
+
+        let extents = self.daemon.store().extents(from..to).await?;
+        Ok(extents.into_iter().map(|Extent { bytes, source }| (bytes, flags(source))).collect())
     }
 
     fn encode(&self, request: Request, result: io::Result<Buffer>) -> (Vec<u8>, Buffer) {
@@ -437,11 +453,16 @@ impl Connection {
 
     /// Maps an error to a code of `errno.h`.
     pub(super) fn errno(&self, error: &io::Error) -> Errno {
+        if is_damage(error) {
+            return DAMAGED;
+        }
+        if error.get_ref().is_some_and(|cause| cause.is::<Unverified>()) {
+            return UNVERIFIED;
+        }
+
         match error.kind() {
-            _ if is_damage(error) => DAMAGED,
-            _ if error.get_ref().is_some_and(|cause| cause.is::<Unverified>()) => UNVERIFIED,
-            io::ErrorKind::InvalidInput => 22,
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => 28,
+            io::ErrorKind::InvalidInput => INVALID,
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => NO_SPACE,
             // The base image is truncated, so end the daemon. Its next start restores the image, or reports the defect.
             io::ErrorKind::UnexpectedEof => {
                 self.daemon.failure.replace(Some(error.to_string()));

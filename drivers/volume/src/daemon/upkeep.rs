@@ -40,15 +40,16 @@ pub(super) async fn run(daemon: &Rc<Daemon>) -> io::Result<()> {
             sleep(TICK).await;
         }
 
-        let least = daemon.store().header().file_bytes();
+        let bytes_min = daemon.store().header().file_bytes();
         let file = daemon.file.metadata()?;
-        if file.nlink() == 0 || file.len() < least {
+        if file.nlink() == 0 || file.len() < bytes_min {
             return Err(io::Error::other("the replica's file was deleted or truncated"));
         }
 
         // Verify the header only if the file has changed, so that an idle disk is not woken.
         let time = Some((file.ctime(), file.ctime_nsec()));
-        if std::mem::replace(&mut changed_at, time) != time {
+        if changed_at != time {
+            changed_at = time;
             daemon.store().verify_header().await?;
         }
         if let Some(image) = &daemon.image {
@@ -144,9 +145,13 @@ async fn run_scrub_pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io
     let mut stored_at = Instant::now();
 
     let save = async |progress: Scrub| {
-        store
-            .update_scrub(|scrub| *scrub = if scrub.requested == began.requested { progress } else { *scrub })
-            .await
+        let update = |scrub: &mut Scrub| {
+            // If a newer request has restarted the scrub, its position must stay.
+            if scrub.requested == began.requested {
+                *scrub = progress;
+            }
+        };
+        store.update_scrub(update).await
     };
 
     // Evict the replica's stamp (its metadata file) from the page cache, so that `scpd` rereads it from the

@@ -141,17 +141,17 @@ impl Disks {
 
     /// Returns the state of all added disks, and mounts each if possible.
     pub async fn look(&self) -> Vec<(DiskId, DiskSeen)> {
-        let mut all = Vec::new();
+        let mut disks = Vec::new();
         for disk in added(&self.dir) {
             let used = timeout(MOUNT_WITHIN, self.use_disk(disk)).await;
             let fault = used.unwrap_or_else(|_| Err("it does not answer".into())).err();
             let Note { name, size_mib, .. } = self.read_note(disk);
-            all.push((disk, DiskSeen { name, size_mib, fault }));
+            disks.push((disk, DiskSeen { name, size_mib, fault }));
         }
 
-        let away = all.iter().filter(|(_, seen)| seen.fault.is_some()).map(|(disk, _)| *disk).collect();
+        let away = disks.iter().filter(|(_, seen)| seen.fault.is_some()).map(|(disk, _)| *disk).collect();
         *lock(&self.away) = away;
-        all
+        disks
     }
 
     async fn use_disk(&self, disk: DiskId) -> Result<(), String> {
@@ -170,7 +170,7 @@ impl Disks {
         }
 
         let Err(why) = self.check(disk).await else {
-            return self.clear(disk).map_err(|error| error.to_string());
+            return self.remove_left_behind(disk).map_err(|error| error.to_string());
         };
 
         place::end_users(&self.paths, disk).await;
@@ -190,6 +190,10 @@ impl Disks {
     fn read_note(&self, disk: DiskId) -> Note {
         let text = fs::read(self.dir.join(disk.to_string()).join("disk.json")).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
+    }
+
+    fn write_note(&self, disk: DiskId, note: &Note) -> io::Result<()> {
+        replace(&self.dir.join(disk.to_string()).join("disk.json"), &serde_json::to_vec(note)?)
     }
 
     /// Whether a file system is mounted at the disk's mount point. XFS that has shut down after an I/O error
@@ -224,7 +228,7 @@ impl Disks {
     }
 
     /// Deletes the replicas that were removed while the disk was missing.
-    fn clear(&self, disk: DiskId) -> io::Result<()> {
+    fn remove_left_behind(&self, disk: DiskId) -> io::Result<()> {
         let copies = copies_dir(&self.dir, disk);
         let left = self.dir.join(disk.to_string()).join("left");
         for left in fs::read_dir(left).into_iter().flatten().flatten() {
@@ -239,7 +243,6 @@ impl Disks {
         let copies = copies_dir(&self.dir, disk);
         scp_host::file::make_durable_dir(&copies)?;
 
-        let own = self.dir.join(disk.to_string());
         let stats = rustix::fs::statvfs(&copies)?;
         let size_mib = (stats.f_blocks.saturating_mul(stats.f_frsize) >> 20) * (100 - KEPT_PERCENT) / 100;
 
@@ -250,7 +253,7 @@ impl Disks {
         };
         let note = Note { name, size_mib, login };
         if note != self.read_note(disk) {
-            replace(&own.join("disk.json"), &serde_json::to_vec(&note)?)?;
+            self.write_note(disk, &note)?;
         }
 
         Ok(())
@@ -261,7 +264,7 @@ impl Disks {
         let begin = || {
             let (sender, outcome) = watch::channel(None);
             let file = self.mountpoint(disk).join("alive");
-            tokio::task::spawn_blocking(move || sender.send(Some(written(&file))));
+            tokio::task::spawn_blocking(move || sender.send(Some(check_writable(&file))));
             Check { begun: Instant::now(), outcome }
         };
 
@@ -329,11 +332,11 @@ impl Disks {
         run("xfs_growfs", &[&self.mountpoint(disk).to_string_lossy()]).await?;
         let known = self.read_note(disk);
         let note = Note { login: login.or(known.login), ..known };
-        let noted = || {
-            replace(&self.dir.join(disk.to_string()).join("disk.json"), &serde_json::to_vec(&note)?)?;
+        let record = || {
+            self.write_note(disk, &note)?;
             self.record_mounted(disk, Path::new(&device.path))
         };
-        noted().map_err(|error| error.to_string())
+        record().map_err(|error| error.to_string())
     }
 
     /// Forgets disks whose addition was killed before they were formatted.
@@ -347,11 +350,11 @@ impl Disks {
 
     async fn format(&self, disk: DiskId, device: &Device, login: Option<Login>) -> Result<(), String> {
         let note = Note { name: device.name.clone(), size_mib: device.size_mib, login };
-        let noted = || {
+        let record = || {
             make_dir(&self.mountpoint(disk))?;
-            replace(&self.dir.join(disk.to_string()).join("disk.json"), &serde_json::to_vec(&note)?)
+            self.write_note(disk, &note)
         };
-        noted().map_err(|error| error.to_string())?;
+        record().map_err(|error| error.to_string())?;
 
         // Never force: `mkfs.xfs` itself refuses a device that is in use, or has anything on it.
         let uuid = format!("uuid={disk}");
@@ -420,7 +423,7 @@ fn refusal(path: &str, what: &str, empty_with: Option<String>) -> String {
 }
 
 /// Checks that a file can be written. A full disk counts as working.
-fn written(file: &Path) -> Result<(), String> {
+fn check_writable(file: &Path) -> Result<(), String> {
     use std::io::Write;
 
     let write = || {

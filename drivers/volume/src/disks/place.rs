@@ -79,9 +79,9 @@ pub(crate) fn locate(
         return Ok(());
     }
 
-    [&paths.data, &paths.volume(volume), &dir]
-        .into_iter()
-        .try_for_each(|dir| scp_host::file::make_durable_dir(dir))?;
+    for level in [&paths.data, &paths.volume(volume), &dir] {
+        scp_host::file::make_durable_dir(level)?;
+    }
 
     let place = prepare(paths, volume, epoch, disk)?;
     if file_in(&place).exists() {

@@ -174,29 +174,11 @@ async fn read_requests(
         let written = read_payload(&mut from, if kind == Kind::Write { bytes } else { 0 }).await?;
         answers.room.acquire().await.map_err(io::Error::other)?.forget();
 
-        let range = Range { from: begin, to: begin.saturating_add(bytes.into()) };
-        let is_inside = range.from < range.to && range.to <= size;
-        let command = match kind {
-            Kind::Disconnect => return Ok(()),
-            Kind::Flush => Some(Command::Flush),
-            Kind::Read if is_inside && bytes <= REQUEST_BYTES_MAX => Some(Command::Read(range)),
-            Kind::Write if is_inside => Some(Command::Write(range)),
-            // Trimmed ranges must read as zeros, or the replicas would differ.
-            Kind::Zero | Kind::Trim if is_inside => Some(Command::Zero(range)),
-            Kind::Read | Kind::Write | Kind::Zero | Kind::Trim | Kind::BlockStatus => None,
-            Kind::RegionDigests | Kind::BlockDigests | Kind::Damage | Kind::Checksum | Kind::Expect => None,
-            Kind::UnverifiedRegions
-            | Kind::Entries
-            | Kind::SegmentDigests
-            | Kind::SnapshotChunks
-            | Kind::PresentChunks
-            | Kind::FreeBytes
-            | Kind::Replace
-            | Kind::Accept
-            | Kind::RecordWitnesses => None,
-        };
+        if kind == Kind::Disconnect {
+            return Ok(());
+        }
 
-        match command {
+        match command_of(kind, begin, bytes, size) {
             Some(Command::Zero(range)) if u64::from(bytes) > SMALL_ZERO_BYTES => {
                 limits::wait(0).await;
                 while trims.try_join_next().is_some() {}
@@ -220,6 +202,30 @@ async fn read_requests(
             }
             None => answers.give(handle, Err(INVALID)),
         }
+    }
+}
+
+/// Translates a guest's request. Returns `None` if it is invalid for a volume of `size` bytes.
+fn command_of(kind: Kind, from: u64, bytes: u32, size: u64) -> Option<Command> {
+    let range = Range { from, to: from.saturating_add(bytes.into()) };
+    let is_inside = range.from < range.to && range.to <= size;
+    match kind {
+        Kind::Flush => Some(Command::Flush),
+        Kind::Read if is_inside && bytes <= REQUEST_BYTES_MAX => Some(Command::Read(range)),
+        Kind::Write if is_inside => Some(Command::Write(range)),
+        // Trimmed ranges must read as zeros, or the replicas would differ.
+        Kind::Zero | Kind::Trim if is_inside => Some(Command::Zero(range)),
+        Kind::Read | Kind::Write | Kind::Zero | Kind::Trim | Kind::BlockStatus | Kind::Disconnect => None,
+        Kind::RegionDigests | Kind::BlockDigests | Kind::Damage | Kind::Checksum | Kind::Expect => None,
+        Kind::UnverifiedRegions
+        | Kind::Entries
+        | Kind::SegmentDigests
+        | Kind::SnapshotChunks
+        | Kind::PresentChunks
+        | Kind::FreeBytes
+        | Kind::Replace
+        | Kind::Accept
+        | Kind::RecordWitnesses => None,
     }
 }
 

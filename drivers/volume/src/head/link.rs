@@ -190,7 +190,7 @@ impl Link {
             if self.node == self.me {
                 return self.paths.switching(self.volume).metadata().map(drop);
             }
-            let mut stream = self.secret().await?;
+            let mut stream = self.connect_tls().await?;
             stream.write_all(format!("switching {}\n", self.volume).as_bytes()).await?;
             stream.flush().await?;
             gate::answer(&mut stream).await
@@ -214,13 +214,13 @@ impl Link {
             .map_err(|_| io::Error::other("it does not answer"))?
     }
 
-    async fn hello(&self, stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
+    async fn request_open(&self, stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
         stream.write_all(format!("open {} {}\n", self.volume, self.epoch.0).as_bytes()).await?;
         stream.flush().await?;
         gate::answer(stream).await
     }
 
-    async fn secret(&self) -> io::Result<impl Stream + use<>> {
+    async fn connect_tls(&self) -> io::Result<impl Stream + use<>> {
         let reached =
             timeout(CONNECT_WITHIN, Box::pin(gate::reach(&self.identity, self.node, self.address))).await;
         reached.map_err(|_| io::Error::other("its server does not answer"))?
@@ -229,11 +229,11 @@ impl Link {
     async fn open(&self) -> io::Result<Connection> {
         let export = copy::export_of(self.epoch);
         let ((data, size), ping) = if self.node == self.me {
-            self.hello(&mut self.gateway().await?).await?;
+            self.request_open(&mut self.gateway().await?).await?;
             (self.open_local(&export).await?, None)
         } else {
             let mut data = self.gateway().await?;
-            self.hello(&mut data).await?;
+            self.request_open(&mut data).await?;
             let mut ping = self.gateway().await?;
             ping.write_all(b"ping\n").await?;
             ping.flush().await?;
@@ -283,8 +283,10 @@ impl Link {
         let mut offset = 0;
         loop {
             // Treat errors as an empty list, because the main connection already reports an unreachable replica.
-            let offsets =
-                timeout(STUCK_AFTER, self.damage(offset)).await.ok().and_then(Result::ok).unwrap_or_default();
+            let listed = timeout(STUCK_AFTER, self.damage(offset)).await;
+            let offsets = listed.ok().and_then(Result::ok).unwrap_or_default();
+
+            // Continue after a full list, and start over after a shorter one.
             offset = offsets.get(NUMBERS_MAX as usize - 1).map_or(0, |last| last + 1);
             if events.send(Event::Damaged { node: self.node, offsets }).is_err() {
                 return;
@@ -299,7 +301,7 @@ impl Link {
             return Ok(Box::new(UnixStream::connect(self.paths.copy_socket(self.volume)).await?));
         }
 
-        let mut stream = self.secret().await?;
+        let mut stream = self.connect_tls().await?;
         stream.write_all(format!("look {} {}\n", self.volume, self.epoch.0).as_bytes()).await?;
         stream.flush().await?;
         gate::answer(&mut stream).await?;
@@ -307,10 +309,10 @@ impl Link {
     }
 
     async fn gateway(&self) -> io::Result<Box<dyn Stream>> {
-        Ok(match self.node == self.me {
-            true => Box::new(UnixStream::connect(self.paths.gate_socket()).await?),
-            false => Box::new(self.secret().await?),
-        })
+        if self.node == self.me {
+            return Ok(Box::new(UnixStream::connect(self.paths.gate_socket()).await?));
+        }
+        Ok(Box::new(self.connect_tls().await?))
     }
 
     /// Passes requests and answers until the connection breaks, or the head has dropped its sender.

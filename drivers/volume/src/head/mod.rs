@@ -57,7 +57,7 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between reports of a new mark (flush number) to the city, because each is an entry in the Raft log.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of events handled in one batch.
-const TOGETHER_MAX: usize = 256;
+const BATCH_MAX: usize = 256;
 /// Time after which a closed head exits by itself. Normally `scpd` records the close and ends the process
 /// sooner, unless it has crashed.
 const ENDS_AFTER: Duration = Duration::from_secs(5);
@@ -193,10 +193,10 @@ pub async fn run(config: Config) -> io::Result<()> {
     let head = async {
         serve(config.clone(), said, local.clone()).await?;
         let _ = scp_host::patience::timeout(ENDS_AFTER, std::future::pending::<()>()).await;
-        match host::is_this_process(&config.paths().head_pid(config.volume)) {
-            true => Err(io::Error::other("the head is closed, and scpd has not recorded that")),
-            false => Ok(()),
+        if host::is_this_process(&config.paths().head_pid(config.volume)) {
+            return Err(io::Error::other("the head is closed, and scpd has not recorded that"));
         }
+        Ok(())
     };
     tokio::try_join!(head, host::run(&config, heard, local.clone()).map(Ok)).map(drop)
 }
@@ -236,7 +236,7 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
         hold: None,
     };
 
-    let mut together = Vec::new();
+    let mut batch = Vec::new();
     let mut is_served = false;
     let mut resync = resync::Pacer::new();
     let mut ticked_at = Instant::now();
@@ -247,12 +247,12 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
         }
 
         tokio::select! {
-            count = happened.recv_many(&mut together, TOGETHER_MAX) => if count == 0 { return Ok(()) },
+            count = happened.recv_many(&mut batch, BATCH_MAX) => if count == 0 { return Ok(()) },
             () = tokio::time::sleep(resync::POLL_INTERVAL), if head.core.has_work() => {}
             () = tokio::time::sleep_until(ticked_at + TICK_INTERVAL), if head.needs_tick() => {}
         }
 
-        for event in together.drain(..) {
+        for event in batch.drain(..) {
             if head.take(event) {
                 return Ok(());
             }
@@ -264,7 +264,7 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
             head.core.tick();
         }
 
-        if head.act() || head.release_early() {
+        if head.execute_actions() || head.release_early() {
             return Ok(());
         }
 
@@ -291,11 +291,15 @@ impl Head {
                 self.core.lost(node);
             }
             Event::Answered { node, ticket, result } => {
-                let result = result.map(|bytes| {
-                    if !bytes.is_empty() {
-                        self.kept.insert(ticket, Kept { from: None, bytes });
+                let result = match result {
+                    Ok(bytes) => {
+                        if !bytes.is_empty() {
+                            self.kept.insert(ticket, Kept { from: None, bytes });
+                        }
+                        Ok(())
                     }
-                });
+                    Err(errno) => Err(errno),
+                };
                 if result == Err(probe::NO_SPACE) {
                     self.refusals.full_at = Some(Instant::now());
                 }
@@ -324,7 +328,8 @@ impl Head {
             }
             Event::ReadOrZero { offset, answers } => {
                 let read = Command::Read(Range { from: offset, to: offset + scp_replica_file::BLOCK_BYTES });
-                self.asked.insert(self.core.read_or_zero(offset), Asked::new(read, answers, offset));
+                let ticket = self.core.read_or_zero(offset);
+                self.asked.insert(ticket, Asked::new(read, answers, offset));
             }
             Event::ZeroDamaged(done) => self.zero_damaged(done),
             Event::Probe(done) => self.probe(done),
@@ -336,7 +341,7 @@ impl Head {
             Event::Hold(id, held) => self.begin_hold(id, held),
             Event::Release(id) => return self.release(id),
         }
-        self.act()
+        self.execute_actions()
     }
 
     fn order(&mut self, order: &EnsureHead) {
@@ -389,7 +394,7 @@ impl Head {
     }
 
     /// Executes the core's actions. Returns whether the head has finished.
-    fn act(&mut self) -> bool {
+    fn execute_actions(&mut self) -> bool {
         let mut is_over = false;
         for action in self.core.actions() {
             match action {
@@ -415,11 +420,11 @@ impl Head {
             && self.asked.is_empty()
         {
             *flush = Some(self.core.close());
-            return self.act();
+            return self.execute_actions();
         }
 
         if self.flush_for_hold() {
-            return self.act();
+            return self.execute_actions();
         }
 
         is_over
@@ -497,15 +502,15 @@ impl Head {
 
     /// Offers the larger size to the guest once every replica that it writes to has grown.
     fn grow(&self) {
-        let Some(order) = self.order.as_ref().filter(|order| order.size_mib << 20 > *self.size.borrow())
-        else {
-            return;
-        };
-
+        let Some(order) = &self.order else { return };
         let wanted = order.size_mib << 20;
+        if wanted <= *self.size.borrow() {
+            return;
+        }
+
         let in_sync = order.replicas.iter().filter(|(_, replica)| replica.is_in_sync);
-        let all_there = in_sync.map(|(node, _)| node).all(|node| self.senders.contains_key(node));
-        if all_there && self.senders.values().all(|(_, size)| *size >= wanted) {
+        let are_connected = in_sync.map(|(node, _)| node).all(|node| self.senders.contains_key(node));
+        if are_connected && self.senders.values().all(|(_, size)| *size >= wanted) {
             self.size.send_replace(wanted);
         }
     }

@@ -108,8 +108,8 @@ async fn obey(
                 let _ = events.send(Event::Hold(connection, held));
                 let until_released = async {
                     is_held.await.map_err(io::Error::other)?;
-                    let now = serde_json::to_string(&*said.borrow())?;
-                    to.write_all(format!("{now}\n").as_bytes()).await?;
+                    let status = json_line(&*said.borrow())?;
+                    to.write_all(status.as_bytes()).await?;
                     lines.next_line().await
                 };
 
@@ -119,8 +119,8 @@ async fn obey(
             }
             Told::Release => return Ok(()),
             Told::Follow => loop {
-                let now = serde_json::to_string(&*said.borrow_and_update())?;
-                to.write_all(format!("{now}\n").as_bytes()).await?;
+                let status = json_line(&*said.borrow_and_update())?;
+                to.write_all(status.as_bytes()).await?;
                 said.changed().await.map_err(io::Error::other)?;
             },
             Told::Close => {
@@ -130,8 +130,8 @@ async fn obey(
             }
         }
 
-        let now = serde_json::to_string(&*said.borrow_and_update())?;
-        to.write_all(format!("{now}\n").as_bytes()).await?;
+        let status = json_line(&*said.borrow_and_update())?;
+        to.write_all(status.as_bytes()).await?;
     }
 
     Ok(())
@@ -146,15 +146,19 @@ async fn outcome<T>(
     outcome.await.map_err(io::Error::other)
 }
 
+fn json_line(value: &impl Serialize) -> io::Result<String> {
+    Ok(serde_json::to_string(value)? + "\n")
+}
+
 async fn write_line(to: &mut (impl AsyncWriteExt + Unpin), value: impl Serialize) -> io::Result<()> {
-    let line = serde_json::to_string(&value)? + "\n";
+    let line = json_line(&value)?;
     to.write_all(line.as_bytes()).await
 }
 
 async fn call_head<T: DeserializeOwned>(socket: &Path, told: &Told, within: Duration) -> io::Result<T> {
     let answer = async {
         let mut stream = UnixStream::connect(socket).await?;
-        stream.write_all(format!("{}\n", serde_json::to_string(told)?).as_bytes()).await?;
+        stream.write_all(json_line(told)?.as_bytes()).await?;
         let line = BufReader::new(stream).lines().next_line().await?;
         let line = line.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
         Ok(serde_json::from_str(&line)?)
@@ -237,7 +241,7 @@ impl Held {
 }
 
 async fn request(lines: &mut Lines<BufReader<UnixStream>>, told: &Told, refused: &str) -> io::Result<Said> {
-    let request = format!("{}\n", serde_json::to_string(told)?);
+    let request = json_line(told)?;
     let answer = async {
         lines.get_mut().write_all(request.as_bytes()).await?;
         lines.next_line().await
@@ -253,7 +257,7 @@ async fn request(lines: &mut Lines<BufReader<UnixStream>>, told: &Told, refused:
 /// Forwards the head's status reports until it exits.
 pub async fn follow(socket: &Path, mut hear: impl FnMut(Said)) -> io::Result<()> {
     let mut stream = UnixStream::connect(socket).await?;
-    stream.write_all(format!("{}\n", serde_json::to_string(&Told::Follow)?).as_bytes()).await?;
+    stream.write_all(json_line(&Told::Follow)?.as_bytes()).await?;
     let mut lines = BufReader::new(stream).lines();
     while let Some(line) = lines.next_line().await? {
         hear(serde_json::from_str(&line)?);

@@ -149,6 +149,7 @@ impl Settlement {
 
     /// Replaces a block that was lost in a crash with another replica's version, preferring a verified one to an unverified one.
     async fn restore(&self, offset: u64) -> Result<(), Failure> {
+        // The second pass makes each witness accept its unverified version, which it otherwise refuses to read.
         for accepts in [false, true] {
             for witness in &self.witnesses {
                 if accepts {
@@ -253,7 +254,9 @@ impl Head {
                 self.may_open |= replica.is_open();
                 let node = replica.node;
                 self.recorded.remove(&node);
-                self.unswept.extend(self.senders.contains_key(&node).then_some(node))
+                if self.senders.contains_key(&node) {
+                    self.unswept.insert(node);
+                }
             }
         }
     }
@@ -293,8 +296,9 @@ impl Head {
     }
 
     fn record_witnesses(&mut self, node: NodeId) {
-        let (Some(settlement), Some(witnesses)) = (self.settlement(node), self.core.witness_record(node))
-        else {
+        let settlement = self.settlement(node);
+        let witnesses = self.core.witness_record(node);
+        let (Some(settlement), Some(witnesses)) = (settlement, witnesses) else {
             self.recorded.remove(&node);
             return;
         };

@@ -288,7 +288,8 @@ impl Conversion {
             for run in are_zero.chunk_by(|one, other| one == other) {
                 let end = offset + run.len() as u64 * BLOCK_BYTES;
                 let part = &data[(offset - range.from) as usize..(end - range.from) as usize];
-                if run[0] {
+                let is_zero_run = run[0];
+                if is_zero_run {
                     replica.zero(offset..end).await?
                 } else {
                     replica.write(offset, Buffer::from(part)).await?
@@ -321,10 +322,10 @@ impl Conversion {
             background::spend(bytes).await;
         }
 
-        match store.damaged_blocks() + store.repaired_blocks() {
-            0 => Ok(()),
-            _ => Err(io::Error::other("the disk does not return what was written to it")),
+        if store.damaged_blocks() + store.repaired_blocks() > 0 {
+            return Err(io::Error::other("the disk does not return what was written to it"));
         }
+        Ok(())
     }
 
     /// Copies the last changes, and switches to the converted file. The caller holds the replica's lock.

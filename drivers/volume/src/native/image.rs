@@ -180,7 +180,8 @@ pub fn encrypt_unpacked(paths: &Paths) -> io::Result<()> {
     }
 
     // An image that is being unpacked looks unused.
-    UNPACKING.try_lock().map_or(Ok(()), |_turn| remove_unused(paths))
+    let Ok(_turn) = UNPACKING.try_lock() else { return Ok(()) };
+    remove_unused(paths)
 }
 
 /// Removes the unpacked images that no replica links to.

@@ -69,9 +69,9 @@ async fn request_snapshot(
 ) -> io::Result<()> {
     stream.write_all(format!("freeze {volume}\n").as_bytes()).await?;
     stream.flush().await?;
-    gate::answer(stream).await.map_err(|error| match error.to_string() == gate::BUSY {
-        true => io::Error::new(io::ErrorKind::ResourceBusy, error),
-        false => error,
+    gate::answer(stream).await.map_err(|error| {
+        let is_busy = error.to_string() == gate::BUSY;
+        if is_busy { io::Error::new(io::ErrorKind::ResourceBusy, error) } else { error }
     })
 }
 
@@ -123,16 +123,17 @@ impl FrozenVolume {
         id: u128,
     ) -> io::Result<Self> {
         let export = format!("{}{id}", protocol::EXPORT);
-        let size_bytes =
-            match patience::timeout(REPLY_TIMEOUT, client::open_structured(&mut stream, &export)).await? {
-                Err(error) if error.kind() == client::REFUSED => {
-                    return Err(io::Error::new(
-                        io::ErrorKind::NotFound,
-                        "the replica does not have the snapshot",
-                    ));
-                }
-                opened => opened?,
-            };
+        let handshake = client::open_structured(&mut stream, &export);
+        let size_bytes = match patience::timeout(REPLY_TIMEOUT, handshake).await? {
+            Err(error) if error.kind() == client::REFUSED => {
+                return Err(io::Error::new(
+                    io::ErrorKind::NotFound,
+                    "the replica does not have the snapshot",
+                ));
+            }
+            opened => opened?,
+        };
+
         Ok(Self { pipeline: Pipeline::start(stream, IN_FLIGHT_MAX), size_bytes, lineage, has_digests: true })
     }
 
@@ -145,8 +146,10 @@ impl FrozenVolume {
         let count = self.size_bytes.div_ceil(REGION_BYTES);
         let mut regions = Vec::new();
         for first in (0..count).step_by(BATCH_REGIONS as usize) {
-            let digests =
-                self.digests(Kind::RegionDigests, first, BATCH_REGIONS.min(count - first) as usize).await?;
+            let batch_regions = BATCH_REGIONS.min(count - first) as usize;
+            let digests = self.digests(Kind::RegionDigests, first, batch_regions).await?;
+
+            // A digest of 0 stands for a hole.
             let mut batch = Vec::new();
             for (index, digest) in (first..).zip(digests).filter(|(_, digest)| *digest != 0) {
                 batch.push(self.region(index, digest, previous.region(index)));
@@ -247,9 +250,12 @@ impl Scan {
                 self.frozen.digests(Kind::SegmentDigests, offset / REGION_BYTES, REGION_SEGMENTS).await?;
         }
 
-        let piece = match self.digests[(offset % REGION_BYTES / SEGMENT_BYTES) as usize] {
-            0 => self.zeros.slice(..length as usize),
-            _ => self.frozen.read_piece(offset, length).await?,
+        let segment = (offset % REGION_BYTES / SEGMENT_BYTES) as usize;
+        let is_hole = self.digests[segment] == 0;
+        let piece = if is_hole {
+            self.zeros.slice(..length as usize)
+        } else {
+            self.frozen.read_piece(offset, length).await?
         };
 
         self.offset = offset + length;

@@ -22,7 +22,7 @@ use scp_model::{
     Epoch, ResourceId,
     volume::{Defect, Mark},
 };
-use scp_replica_file::{NO_WITNESSES, WitnessRecord};
+use scp_replica_file::{Header, NO_WITNESSES, WitnessRecord};
 use scp_vm::disk::{link_base, sync_dir};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
@@ -171,7 +171,7 @@ impl ReplicaFiles {
         };
 
         let header = if native::is_native(&disk) {
-            match fs::File::open(&disk).and_then(|file| scp_replica_file::Header::verify(&file)) {
+            match fs::File::open(&disk).and_then(|file| Header::verify(&file)) {
                 Ok(header) => Some(header),
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                     return Ok(Some(Defect::Truncated));
@@ -183,14 +183,21 @@ impl ReplicaFiles {
             None
         };
 
-        let is_truncated = match (&stamp, header) {
-            _ if !self.has_intact_base()? => true,
-            _ if self.is_accepted() => return Ok(None),
-            (_, Some(header)) if file.len() < header.file_bytes() => true,
-            (Some(stamp), _) => file.len() < stamp.length,
-            (None, header) => header.is_none() && ends_early(&disk)?,
-        };
+        // An administrator's acceptance covers the defects below, but not one of the base image.
+        if !self.has_intact_base()? {
+            return Ok(Some(Defect::Truncated));
+        }
+        if self.is_accepted() {
+            return Ok(None);
+        }
 
+        if header.is_some_and(|header| file.len() < header.file_bytes()) {
+            return Ok(Some(Defect::Truncated));
+        }
+        let is_truncated = match &stamp {
+            Some(stamp) => file.len() < stamp.length,
+            None => header.is_none() && ends_early(&disk)?,
+        };
         if is_truncated {
             return Ok(Some(Defect::Truncated));
         }
@@ -227,8 +234,9 @@ impl ReplicaFiles {
         // Skip the time check for the platform's format, whose daemon also writes to the file without a head,
         // and so without updating the stamp. The generation in its header is better evidence.
         let is_late = stamp.generation.is_none() && changed_at(file) > stamp.written_at + FILE_LAG_MAX;
-        Ok(is_original
-            && (stamp.inode != file.ino() || is_late || is_set_back && changed_at(file) > stamp.written_at))
+        let is_restored = is_set_back && changed_at(file) > stamp.written_at;
+        let is_other_file = stamp.inode != file.ino();
+        Ok(is_original && (is_other_file || is_late || is_restored))
     }
 
     fn base_length(&self) -> io::Result<Option<u64>> {
@@ -293,9 +301,12 @@ impl ReplicaFiles {
     /// Records an administrator's acceptance of the replica, from the replicated state. Repeating an
     /// acceptance that was already used does not renew it.
     pub(crate) fn set_acceptance(&self, index: Option<u64>) -> io::Result<()> {
+        if index == self.acceptance() {
+            return Ok(());
+        }
+
         let path = self.running.join(ACCEPTANCE);
         match index {
-            _ if index == self.acceptance() => Ok(()),
             Some(index) => write_volatile(&path, &Acceptance { index, is_used: false }),
             None => fs::remove_file(path),
         }
@@ -368,13 +379,15 @@ impl ReplicaFiles {
             return Ok(None);
         }
 
-        let trust = match opened {
-            Some(opened) if opened.inode != file.ino() || mark < opened.proof.mark => return Ok(None),
-            _ if is_accepted => Trust::Accepted,
-            Some(opened) => opened.proof.trust,
-            // Release 0.2 started the daemon.
-            None => Trust::Restarted,
-        };
+        if let Some(opened) = &opened
+            && (opened.inode != file.ino() || mark < opened.proof.mark)
+        {
+            return Ok(None);
+        }
+
+        // Without a record, release 0.2 started the daemon.
+        let recorded_trust = opened.map_or(Trust::Restarted, |opened| opened.proof.trust);
+        let trust = if is_accepted { Trust::Accepted } else { recorded_trust };
         Ok(Some(Proof { mark, trust }))
     }
 

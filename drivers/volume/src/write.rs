@@ -71,7 +71,7 @@ impl VolumeWriter {
         while !rest.is_empty() {
             let length = data_length(&rest[..rest.len().min(PIECE_BYTES)]);
             if length > 0 {
-                self.wait_until(IN_FLIGHT_MAX - 1).await?;
+                self.wait_for_at_most(IN_FLIGHT_MAX - 1).await?;
                 self.start(Kind::Write, offset, Bytes::copy_from_slice(&rest[..length]));
             }
             let done = length.max(SKIP_BYTES).min(rest.len());
@@ -90,12 +90,10 @@ impl VolumeWriter {
     pub(crate) async fn overwrite(&mut self, offset: u64, data: &Bytes) -> io::Result<()> {
         for at in (0..data.len()).step_by(PIECE_BYTES) {
             let piece = data.slice(at..data.len().min(at + PIECE_BYTES));
-            self.wait_until(IN_FLIGHT_MAX - 1).await?;
-            self.start(
-                if scp_replica_file::is_zero(&piece) { Kind::Zero } else { Kind::Write },
-                offset + at as u64,
-                piece,
-            );
+            self.wait_for_at_most(IN_FLIGHT_MAX - 1).await?;
+
+            let kind = if scp_replica_file::is_zero(&piece) { Kind::Zero } else { Kind::Write };
+            self.start(kind, offset + at as u64, piece);
         }
         Ok(())
     }
@@ -103,7 +101,7 @@ impl VolumeWriter {
     /// Zeroes a range, with one request in flight at a time, because snapshots may have to save the old data.
     pub(crate) async fn zero(&mut self, range: std::ops::Range<u64>) -> io::Result<()> {
         for offset in range.clone().step_by(scp_replica_file::REGION_BYTES as usize) {
-            self.wait_until(0).await?;
+            self.wait_for_at_most(0).await?;
             let pipeline = self.pipeline.clone();
             let length = scp_replica_file::REGION_BYTES.min(range.end - offset) as u32;
             self.requests.spawn(async move { pipeline.call(Kind::Zero, offset, length, Bytes::new()).await });
@@ -113,9 +111,9 @@ impl VolumeWriter {
 
     /// Makes all earlier writes durable on every replica in sync.
     pub async fn flush(&mut self) -> io::Result<()> {
-        self.wait_until(0).await?;
+        self.wait_for_at_most(0).await?;
         self.start(Kind::Flush, 0, Bytes::new());
-        self.wait_until(0).await
+        self.wait_for_at_most(0).await
     }
 
     fn start(&mut self, kind: Kind, offset: u64, data: Bytes) {
@@ -125,7 +123,8 @@ impl VolumeWriter {
         self.requests.spawn(async move { pipeline.call(kind, offset, length, payload).await });
     }
 
-    async fn wait_until(&mut self, in_flight: usize) -> io::Result<()> {
+    /// Waits until at most this many requests are in flight, or one fails.
+    async fn wait_for_at_most(&mut self, in_flight: usize) -> io::Result<()> {
         while self.requests.len() > in_flight {
             let Some(Err(mut error)) = self.requests.join_next().await.transpose()? else { continue };
 
@@ -164,7 +163,7 @@ async fn connect(paths: &Paths, volume: ResourceId, head: Epoch) -> io::Result<(
         // Connect, check the epoch, then do the handshake; a head listens only once it is ready. The check rules out that we
         // connected to a later head. The handshake rules out an earlier head, which cannot answer once it has been replaced.
         let stream = UnixStream::connect(paths.guest_socket(volume)).await;
-        let epoch = orders::ask(&paths.head_socket(volume)).await.ok().map(|said| said.epoch);
+        let epoch = orders::ask(&paths.head_socket(volume)).await.ok().map(|status| status.epoch);
         if epoch > Some(head) {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the volume's head was replaced"));
         }

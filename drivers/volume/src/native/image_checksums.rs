@@ -40,7 +40,7 @@ fn raw_name(dir: &Path) -> &'static str {
     if dir.join(UNPACKED).exists() { UNPACKED } else { BASE }
 }
 
-fn shared(paths: &Paths, dir: &Path, digest: Digest) -> PathBuf {
+fn shared_path(paths: &Paths, dir: &Path, digest: Digest) -> PathBuf {
     shared_dir(paths).join(format!("{digest}.{}.sums", raw_name(dir)))
 }
 
@@ -48,7 +48,7 @@ fn shared(paths: &Paths, dir: &Path, digest: Digest) -> PathBuf {
 /// whether the replica then has a checksum file.
 pub(super) fn link(paths: &Paths, dir: &Path, digest: Digest) -> bool {
     let own = dir.join(CHECKSUMS);
-    own.exists() || fs::hard_link(shared(paths, dir, digest), own).is_ok()
+    own.exists() || fs::hard_link(shared_path(paths, dir, digest), own).is_ok()
 }
 
 /// Makes the image under a volume's replica intact, and gives it checksums. A repair needs an intact image in the replica's
@@ -64,36 +64,39 @@ pub fn maintain_image(
     let dir = paths.copy(volume, epoch);
     // The replica may be unfinished, or be removed or flattened meanwhile.
     let is_clone = || dir.join(BASE).exists() && dir.join(FILE).exists();
-    if !is_clone() || need == ImageNeed::Checksums && link(paths, &dir, digest) {
+    if !is_clone() {
+        return Ok(());
+    }
+    if need == ImageNeed::Checksums && link(paths, &dir, digest) {
         return Ok(());
     }
 
     let repaired = if need == ImageNeed::Repair { repair(paths, bases, &dir, digest) } else { Ok(()) };
-    match repaired.and_then(|()| write(paths, bases, &dir, digest)) {
-        Err(error) if is_clone() => {
-            if !dir.join(CHECKSUMS).exists() {
-                let is_intact = repair(paths, bases, &dir, digest).is_ok();
-                write_volatile(&paths.running(volume).join(VERDICT), &is_intact)?;
-            }
-            Err(error)
-        }
-        Ok(()) | Err(_) => Ok(()),
+    let Err(error) = repaired.and_then(|()| write(paths, bases, &dir, digest)) else { return Ok(()) };
+    if !is_clone() {
+        return Ok(());
     }
+
+    if !dir.join(CHECKSUMS).exists() {
+        let is_intact = repair(paths, bases, &dir, digest).is_ok();
+        write_volatile(&paths.running(volume).join(VERDICT), &is_intact)?;
+    }
+    Err(error)
 }
 
 fn write(paths: &Paths, bases: &Path, dir: &Path, digest: Digest) -> io::Result<()> {
     let own = dir.join(CHECKSUMS);
-    let shared = shared(paths, dir, digest);
+    let shared = shared_path(paths, dir, digest);
     let before = image_times(dir);
     replace_with(&own, Readers::Owner, |file| {
         let image = fs::File::open(dir.join(raw_name(dir)))?;
         VerifiedImage::write_checksums(&image, file, background::spend_blocking)?;
         // Verify the image's digest after computing its block checksums, so that damaged data never ends up with valid checksums.
         repair(paths, bases, dir, digest)?;
-        match image_times(dir) == before {
-            true => Ok(()),
-            false => Err(io::Error::other("the image was repaired while its checksums were computed")),
+        if image_times(dir) != before {
+            return Err(io::Error::other("the image was repaired while its checksums were computed"));
         }
+        Ok(())
     })?;
 
     make_dir(&shared_dir(paths))?;

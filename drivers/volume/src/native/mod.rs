@@ -193,8 +193,8 @@ impl Copies {
 
         let file = fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(path)?;
         let disk = Rc::new(FileDisk::new(file, &engine)?);
-        let mut header =
-            Header::new(size_bytes, image.as_ref().map_or(0, |image| image.length()), cipher.as_deref());
+        let image_bytes = image.as_ref().map_or(0, |image| image.length());
+        let mut header = Header::new(size_bytes, image_bytes, cipher.as_deref());
         header.scrub.ended_at = now_s();
 
         // Start at a random generation, so that this file cannot be mistaken for another file that the replica has had.

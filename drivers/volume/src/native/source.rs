@@ -28,7 +28,7 @@ pub(super) struct Source<'a> {
     pub(super) first_round: map::Selection<'static>,
 }
 
-fn bitmap(round: u64) -> String {
+fn bitmap_name(round: u64) -> String {
     format!("{EXPORT}-{round}")
 }
 
@@ -64,7 +64,7 @@ impl<'a> Source<'a> {
         }
 
         let mut monitor = Monitor::open(&self.paths.copy_monitor(self.volume)).await?;
-        let named = |round: u64| json!({ "node": NODE, "name": bitmap(round) });
+        let named = |round: u64| json!({ "node": NODE, "name": bitmap_name(round) });
         end_exports(&mut monitor, EXPORT).await?;
         monitor.order("block-dirty-bitmap-add", named(round)).await?;
 
@@ -78,7 +78,7 @@ impl<'a> Source<'a> {
 
         let export = json!({
             "type": "nbd", "id": EXPORT, "node-name": NODE, "name": EXPORT, "writable": false, "allocation-depth": true,
-            "bitmaps": ended.map(bitmap).into_iter().collect::<Vec<_>>(),
+            "bitmaps": ended.map(bitmap_name).into_iter().collect::<Vec<_>>(),
         });
         monitor.order("block-export-add", export).await.map(drop)
     }
@@ -87,9 +87,12 @@ impl<'a> Source<'a> {
     /// previous round.
     pub(super) async fn blocks(&self) -> io::Result<Blocks> {
         let mut stream = UnixStream::connect(self.paths.copy_socket(self.volume)).await?;
-        let changes = self.rounds.checked_sub(2).map(|round| format!("qemu:dirty-bitmap:{}", bitmap(round)));
-        map::blocks(&mut stream, EXPORT, changes.as_deref().map_or(self.first_round, map::Selection::Changed))
-            .await
+
+        // Rounds are numbered from 0, so the current one is `rounds - 1`.
+        let previous_round = self.rounds.checked_sub(2);
+        let context = previous_round.map(|round| format!("qemu:dirty-bitmap:{}", bitmap_name(round)));
+        let selection = context.as_deref().map_or(self.first_round, map::Selection::Changed);
+        map::blocks(&mut stream, EXPORT, selection).await
     }
 
     /// A connection for [`map::read`], and the replica's size.

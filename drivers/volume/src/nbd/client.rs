@@ -38,6 +38,11 @@ async fn read_reply(from: &mut (impl AsyncRead + Unpin)) -> io::Result<OptionRep
     Ok(OptionReply { kind, data })
 }
 
+fn length_prefixed(text: &str) -> io::Result<Vec<u8>> {
+    let length = u32::try_from(text.len()).map_err(io::Error::other)?.to_be_bytes();
+    Ok([&length[..], text.as_bytes()].concat())
+}
+
 /// Performs the initial handshake.
 async fn greet(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
     if stream.read_u64().await? != SERVER_MAGIC || stream.read_u64().await? != OPTION_MAGIC {
@@ -62,9 +67,9 @@ pub async fn open(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), export: &s
 
 /// Chooses an export after the greeting, or another one after a refusal.
 pub async fn go(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), export: &str) -> io::Result<u64> {
-    // Send the length-prefixed name, and no information requests.
-    let length = u32::try_from(export.len()).map_err(io::Error::other)?.to_be_bytes();
-    write_option(stream, option::GO, &[&length[..], export.as_bytes(), &[0, 0]].concat()).await?;
+    // Send the name, and a count of zero information requests.
+    let request = [length_prefixed(export)?, 0u16.to_be_bytes().to_vec()].concat();
+    write_option(stream, option::GO, &request).await?;
 
     let mut size = None;
     loop {
@@ -72,6 +77,7 @@ pub async fn go(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), export: &str
         match reply.kind {
             option::ACK => return size.ok_or_else(|| invalid("the size of the export was not told")),
             option::IS_INFO => {
+                // Information of type 0 describes the export, and starts with its size.
                 if let [0, 0, rest @ ..] = reply.data.as_slice()
                     && let Some(bytes) = rest.first_chunk()
                 {
@@ -104,12 +110,9 @@ pub async fn open_with_context(
     write_option(stream, option::STRUCTURED_REPLY, &[]).await?;
     read_reply(stream).await?;
 
-    let text = |text: &str| -> io::Result<Vec<u8>> {
-        let length = u32::try_from(text.len()).map_err(io::Error::other)?.to_be_bytes();
-        Ok([&length[..], text.as_bytes()].concat())
-    };
-    let wanted = [text(export)?, 1u32.to_be_bytes().to_vec(), text(context)?].concat();
-    write_option(stream, option::SET_META_CONTEXT, &wanted).await?;
+    let query_count = 1u32.to_be_bytes().to_vec();
+    let request = [length_prefixed(export)?, query_count, length_prefixed(context)?].concat();
+    write_option(stream, option::SET_META_CONTEXT, &request).await?;
 
     let mut id = None;
     loop {

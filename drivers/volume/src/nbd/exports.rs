@@ -47,17 +47,25 @@ pub struct Session<T> {
 }
 
 /// Splits off a length-prefixed string.
-fn string<'a>(data: &mut &'a [u8]) -> Option<&'a [u8]> {
+fn take_string<'a>(data: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (length, rest) = data.split_first_chunk()?;
     let (string, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
     *data = rest;
     Some(string)
 }
 
+/// The first known context, with its name, in the data of the option `SET_META_CONTEXT`.
 fn first_context(mut data: &[u8]) -> Option<(Context, &[u8])> {
-    string(&mut data)?;
+    // Skip the export's name, and the four bytes that count the queries.
+    take_string(&mut data)?;
     data = data.get(4..)?;
-    std::iter::from_fn(|| string(&mut data)).find_map(|name| Some((Context::named(name)?, name)))
+
+    while let Some(name) = take_string(&mut data) {
+        if let Some(context) = Context::named(name) {
+            return Some((context, name));
+        }
+    }
+    None
 }
 
 /// Lets a client choose an export. Returns `None` if it disconnected.
@@ -85,16 +93,20 @@ pub async fn negotiate<T>(
 
         match requested {
             option::ABORT => return reply(stream, requested, option::ACK, &[]).await.map(|()| None),
-            option::STRUCTURED_REPLY => is_structured = true,
+            option::STRUCTURED_REPLY => {
+                is_structured = true;
+                reply(stream, requested, option::ACK, &[]).await?;
+            }
             option::SET_META_CONTEXT if is_structured => {
                 let first = first_context(&data);
                 context = first.map(|(context, _)| context);
                 if let Some((_, name)) = first {
                     reply(stream, requested, option::IS_META_CONTEXT, &[&[0; 4][..], name].concat()).await?;
                 }
+                reply(stream, requested, option::ACK, &[]).await?;
             }
             option::GO | option::INFO => {
-                let name = string(&mut &data[..]).and_then(|name| str::from_utf8(name).ok());
+                let name = take_string(&mut &data[..]).and_then(|name| str::from_utf8(name).ok());
                 let Some(offer) = name.and_then(&find) else {
                     reply(stream, requested, option::UNKNOWN, b"there is no such export").await?;
                     continue;
@@ -105,15 +117,8 @@ pub async fn negotiate<T>(
                 if requested == option::GO {
                     return Ok(Some(Session { offer, is_structured, context }));
                 }
-
-                continue;
             }
-            _ => {
-                reply(stream, requested, option::UNSUPPORTED, &[]).await?;
-                continue;
-            }
+            _ => reply(stream, requested, option::UNSUPPORTED, &[]).await?,
         }
-
-        reply(stream, requested, option::ACK, &[]).await?;
     }
 }

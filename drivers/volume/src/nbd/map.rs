@@ -98,12 +98,13 @@ pub async fn blocks(
         loop {
             let chunk = chunk(stream).await?;
             if chunk.kind == BLOCK_STATUS && chunk.data.get(..4) == Some(&context.to_be_bytes()) {
-                for extent in chunk.data[4..].as_chunks::<8>().0 {
-                    let number = |at: usize| {
-                        u32::from_be_bytes(*extent[at..].first_chunk().expect("eight bytes are two numbers"))
-                    };
-                    let to = from + u64::from(number(0));
-                    if selection.includes(number(4)) {
+                // After the context's number, each extent has its length and its status.
+                for &[l0, l1, l2, l3, s0, s1, s2, s3] in chunk.data[4..].as_chunks::<8>().0 {
+                    let length = u32::from_be_bytes([l0, l1, l2, l3]);
+                    let status = u32::from_be_bytes([s0, s1, s2, s3]);
+
+                    let to = from + u64::from(length);
+                    if selection.includes(status) {
                         blocks.insert(Range { from, to: to.min(size) });
                     }
                     from = to;
@@ -232,16 +233,19 @@ pub(super) async fn chunk(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<C
 
     let mut data = vec![0; length as usize];
     stream.read_exact(&mut data).await?;
-    if kind & IS_ERROR != 0 && data.starts_with(&DAMAGED.to_be_bytes()) {
-        return Err(io::Error::other(MISMATCH));
-    }
-
     if kind & IS_ERROR != 0 {
-        return Err(io::Error::other(format!(
-            "the copy failed: {}",
-            String::from_utf8_lossy(data.get(6..).unwrap_or_default())
-        )));
+        return Err(decode_error(&data));
     }
 
     Ok(Chunk { handle, is_last: flags & IS_LAST != 0, kind, data })
+}
+
+/// Decodes an error chunk: four bytes of code, two bytes of length, and the message.
+fn decode_error(data: &[u8]) -> io::Error {
+    if data.starts_with(&DAMAGED.to_be_bytes()) {
+        return io::Error::other(MISMATCH);
+    }
+
+    let message = data.get(6..).unwrap_or_default();
+    io::Error::other(format!("the copy failed: {}", String::from_utf8_lossy(message)))
 }

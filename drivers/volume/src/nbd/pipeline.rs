@@ -108,8 +108,8 @@ async fn send(
     let mut handle = 0;
     while let Some(Call { request, payload, reply }) = queue.recv().await {
         handle += 1;
-        let assembly =
-            Assembly::new(request.from, if request.kind == Kind::Read { request.bytes } else { 0 });
+        let expected_bytes = if request.kind == Kind::Read { request.bytes } else { 0 };
+        let assembly = Assembly::new(request.from, expected_bytes);
         lock(sent).insert(handle, Sent { request, assembly, reply });
         to.write_all(&Request { handle, ..request }.to_bytes()).await?;
         to.write_all(&payload).await?;

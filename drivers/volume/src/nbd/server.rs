@@ -11,6 +11,9 @@ use super::{
 
 /// Export flags: has flags; can flush, trim and write zeros.
 pub(super) const EXPORT_FLAGS: u16 = 1 | 1 << 2 | 1 << 5 | 1 << 6;
+/// The flag by which a client declines the zeros after the reply to `EXPORT_NAME`.
+const NO_ZEROES: u32 = 0b10;
+const PADDING_BYTES: usize = 124;
 const INFO_EXPORT: u16 = 0;
 const INFO_BLOCK_SIZE: u16 = 3;
 /// The sector size of server disks.
@@ -28,7 +31,7 @@ pub async fn greet(
     stream.write_u16(HANDSHAKE_FLAGS).await?;
     stream.flush().await?;
 
-    let has_zeroes = stream.read_u32().await? & 0b10 == 0;
+    let client_flags = stream.read_u32().await?;
     loop {
         if stream.read_u64().await? != OPTION_MAGIC {
             return Err(invalid("what came is no NBD option"));
@@ -50,11 +53,14 @@ pub async fn greet(
                 }
                 stream.write_u64(size).await?;
                 stream.write_u16(EXPORT_FLAGS).await?;
-                stream.write_all(&[0; 124][..if has_zeroes { 124 } else { 0 }]).await?;
+                if client_flags & NO_ZEROES == 0 {
+                    stream.write_all(&[0; PADDING_BYTES]).await?;
+                }
                 stream.flush().await?;
                 return Ok(true);
             }
             option::GO | option::INFO => {
+                // The name follows its length, which has four bytes.
                 let is_known = data.get(4..).is_some_and(|name| name.starts_with(export.as_bytes()));
                 if !is_known {
                     reply(stream, asked, option::UNKNOWN, b"there is no such export").await?;

@@ -34,10 +34,11 @@ pub(crate) enum Call {
 impl Call {
     pub(crate) fn parse(line: &str) -> Option<Self> {
         match line.split(' ').collect::<Vec<_>>()[..] {
-            ["snapshot", volume, id, index] => Some(Self::Take(
-                volume.parse().ok()?,
-                SnapshotTag { id: id.parse().ok()?, index: index.parse().ok()? },
-            )),
+            ["snapshot", volume, id, index] => {
+                let volume = volume.parse().ok()?;
+                let tag = SnapshotTag { id: id.parse().ok()?, index: index.parse().ok()? };
+                Some(Self::Take(volume, tag))
+            }
             ["snapshots", volume] => Some(Self::Read(volume.parse().ok()?)),
             _ => None,
         }

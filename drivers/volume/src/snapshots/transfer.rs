@@ -29,6 +29,10 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    fn can_grow_by(&self, chunk: u64) -> bool {
+        self.chunks.end == chunk && chunk - self.chunks.start < RUN_CHUNKS_MAX
+    }
+
     /// Reads these chunks from the source snapshot. `size_bytes` is the destination's size. Chunks beyond the
     /// snapshot's end are zeros.
     async fn read(&self, source: &FrozenVolume, size_bytes: u64) -> io::Result<Bytes> {
@@ -43,6 +47,7 @@ fn batches(size_bytes: u64) -> Vec<Range<u64>> {
     (0..count).step_by(BATCH_CHUNKS as usize).map(|first| first..count.min(first + BATCH_CHUNKS)).collect()
 }
 
+/// Compares the digests `present` with those of the source, from chunk number `first` on.
 async fn differences(source: &FrozenVolume, first: u64, present: &[u64]) -> io::Result<Vec<Run>> {
     let wanted = source.digests(Kind::SnapshotChunks, first, present.len()).await?;
     let mut runs: Vec<Run> = Vec::new();
@@ -52,15 +57,13 @@ async fn differences(source: &FrozenVolume, first: u64, present: &[u64]) -> io::
         }
 
         let is_zero = wanted == 0;
-        match runs.last_mut() {
-            Some(run)
-                if run.chunks.end == chunk
-                    && run.is_zero == is_zero
-                    && chunk - run.chunks.start < RUN_CHUNKS_MAX =>
-            {
-                run.chunks.end += 1;
-            }
-            _ => runs.push(Run { chunks: chunk..chunk + 1, is_zero }),
+        if let Some(run) = runs.last_mut()
+            && run.is_zero == is_zero
+            && run.can_grow_by(chunk)
+        {
+            run.chunks.end += 1;
+        } else {
+            runs.push(Run { chunks: chunk..chunk + 1, is_zero });
         }
     }
 
@@ -94,7 +97,7 @@ pub(crate) async fn receive(
     replica.finish_receive(&snapshot).await
 }
 
-async fn open_for(
+async fn open_writer(
     paths: &Paths,
     volume: scp_model::ResourceId,
     head: scp_model::Epoch,
@@ -110,7 +113,7 @@ async fn open_for(
 /// Writes a snapshot to another volume. The digests of two volumes are not comparable, so all data is
 /// written.
 pub(crate) async fn write_snapshot(paths: &Paths, to: Destination, source: &FrozenVolume) -> io::Result<()> {
-    let mut writer = open_for(paths, to.volume, to.head, source.size_bytes()).await?;
+    let mut writer = open_writer(paths, to.volume, to.head, source.size_bytes()).await?;
     let segments: Vec<Segment> = source.segments(&SegmentMap::default()).await?.iter().collect();
     // Measure the actual data before failing, because whole segments overestimate scattered data.
     if segments.iter().map(|segment| segment.length).sum::<u64>() > to.free_bytes {
@@ -153,9 +156,11 @@ pub(crate) async fn write_file(paths: &Paths, to: Destination, mut raw: tokio::f
 
     let file = raw.metadata().await?;
     let length = file.len();
-    ensure_fits(length.min(file.blocks() * 512), to.free_bytes)?;
+    // `stat` counts blocks of 512 bytes.
+    let allocated_bytes = file.blocks() * 512;
+    ensure_fits(length.min(allocated_bytes), to.free_bytes)?;
 
-    let mut writer = open_for(paths, to.volume, to.head, length).await?;
+    let mut writer = open_writer(paths, to.volume, to.head, length).await?;
     for offset in (0..length).step_by(PIECE_BYTES as usize) {
         let mut data = vec![0_u8; PIECE_BYTES.min(length - offset) as usize];
         raw.read_exact(&mut data).await?;
@@ -173,7 +178,7 @@ pub(crate) async fn plan_revert(
     source: &FrozenVolume,
     progress: &(dyn Fn(u64) + Send + Sync),
 ) -> io::Result<(VolumeWriter, Vec<Run>)> {
-    let mut writer = open_for(paths, revert.volume, revert.head, source.size_bytes()).await?;
+    let mut writer = open_writer(paths, revert.volume, revert.head, source.size_bytes()).await?;
     let size_bytes = writer.size_bytes();
     writer.flush().await?;
     ensure_current(paths, revert).await?;

@@ -34,28 +34,29 @@ impl ReplicaFiles {
     pub(crate) fn repair_stamp(&self, required: Option<Mark>) -> io::Result<()> {
         let path = self.stamp_path();
         let disk = file_in(&self.dir);
-        if !matches!(find_stamp(&path)?, Found::Damaged)
-            || native::is_native(&disk) && native::header_of(&disk).is_err()
-        {
+        if !matches!(find_stamp(&path)?, Found::Damaged) {
+            return Ok(());
+        }
+        if native::is_native(&disk) && native::header_of(&disk).is_err() {
             return Ok(());
         }
 
         let Some(file) = found(fs::metadata(&disk))? else { return Ok(()) };
         let opened =
             read::<Opened>(&self.running.join("opened"))?.filter(|opened| opened.inode == file.ino());
-        let is_vouched_for = process::find(&self.running.join("copy.pid")).is_some()
-            && opened
-                .as_ref()
-                .is_some_and(|opened| matches!(opened.proof.trust, Trust::Running | Trust::Restarted));
+        let proof = opened.map(|opened| opened.proof);
+        let is_running = process::find(&self.running.join("copy.pid")).is_some();
+        let is_trusted =
+            proof.as_ref().is_some_and(|proof| matches!(proof.trust, Trust::Running | Trust::Restarted));
 
-        let mark =
-            opened.map_or(required.unwrap_or_default().max(Mark::UNMARKED), |opened| opened.proof.mark);
+        let default_mark = required.unwrap_or_default().max(Mark::UNMARKED);
+        let mark = proof.map_or(default_mark, |proof| proof.mark);
         tracing::warn!(path = %path.display(), "a replica's stamp is damaged, and is rebuilt");
 
         // Write a new file, because overwriting part of an unreadable block fails.
         let doubtful = Stamp { is_doubtful: true, ..Stamp::of(&disk, mark)? };
         scp_host::file::replace(&path, &doubtful.encode()?)?;
-        if is_vouched_for { super::write_stamp(&path, &disk, mark) } else { Ok(()) }
+        if is_running && is_trusted { super::write_stamp(&path, &disk, mark) } else { Ok(()) }
     }
 
     /// Adds checksums to the metadata files that an earlier release wrote, and replaces a damaged record of

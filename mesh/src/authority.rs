@@ -309,9 +309,9 @@ pub(crate) fn signed(
     make: impl Fn() -> Result<rcgen::Certificate, rcgen::Error>,
 ) -> Result<rcgen::Certificate, AuthorityError> {
     loop {
-        let made = make().map_err(issue_error)?;
-        match certificate::signature_bytes(made.der()) {
-            Ok(ED25519_SIGNATURE_BYTES | P256_SIGNATURE_BYTES) => return Ok(made),
+        let candidate = make().map_err(issue_error)?;
+        match certificate::signature_bytes(candidate.der()) {
+            Ok(ED25519_SIGNATURE_BYTES | P256_SIGNATURE_BYTES) => return Ok(candidate),
             Ok(_) => {}
             Err(error) => return Err(AuthorityError::Issue { why: error.to_string() }),
         }

@@ -53,7 +53,7 @@ impl Progress {
     const CONNECTING: u8 = 1;
     const SENT: u8 = 2;
 
-    fn is(&self, stage: u8) {
+    fn reach(&self, stage: u8) {
         self.0.store(stage, Ordering::Relaxed);
     }
 
@@ -74,7 +74,7 @@ pub(crate) async fn request(shared: &Arc<Shared>, call: Call, body: Bytes) -> Re
     let progress = Progress::default();
     let asking = async {
         let peer = checked_peer(shared, call, &body)?;
-        let _permit = permit(peer.asking(call.lane)).await;
+        let _permit = acquire_permit(peer.asking(call.lane)).await;
         let (mut streams, _used) = begin(shared, call, Kind::Request, &body, &progress).await?;
         let (send, receive) = &mut streams;
         let broken = |error| broken(call.peer, &error);
@@ -83,14 +83,14 @@ pub(crate) async fn request(shared: &Arc<Shared>, call: Call, body: Bytes) -> Re
         let answer = answer.map_err(broken)?;
         answer.map(Bytes::from).map_err(|refusal| MeshError::Refused { peer: call.peer, refusal })
     };
-    run(shared, call, &progress, asking).await
+    run_until_timeout(shared, call, &progress, asking).await
 }
 
 pub(crate) async fn open(shared: &Arc<Shared>, call: Call, opening: Bytes) -> Result<Duplex, MeshError> {
     let progress = Progress::default();
     let opening = async {
         let peer = checked_peer(shared, call, &opening)?;
-        let permit = permit(peer.streams_out.clone()).await;
+        let permit = acquire_permit(peer.streams_out.clone()).await;
         let (mut streams, used) = begin(shared, call, Kind::Stream, &opening, &progress).await?;
         let (_, receive) = &mut streams;
         let answer = wire::read_answer(receive, call.lane.limits().bytes_max).await;
@@ -99,10 +99,10 @@ pub(crate) async fn open(shared: &Arc<Shared>, call: Call, opening: Bytes) -> Re
         let held = Arc::new((permit, used));
         Ok(serve::duplex(streams, held))
     };
-    run(shared, call, &progress, opening).await
+    run_until_timeout(shared, call, &progress, opening).await
 }
 
-async fn run<T>(
+async fn run_until_timeout<T>(
     shared: &Arc<Shared>,
     call: Call,
     progress: &Progress,
@@ -116,7 +116,7 @@ async fn run<T>(
     }
 }
 
-async fn permit(semaphore: Arc<tokio::sync::Semaphore>) -> OwnedSemaphorePermit {
+async fn acquire_permit(semaphore: Arc<tokio::sync::Semaphore>) -> OwnedSemaphorePermit {
     semaphore.acquire_owned().await.expect("these semaphores are never closed")
 }
 
@@ -144,7 +144,7 @@ async fn begin(
     body: &Bytes,
     progress: &Progress,
 ) -> Result<(Streams, LinkUse), MeshError> {
-    progress.is(Progress::CONNECTING);
+    progress.reach(Progress::CONNECTING);
     let peer = shared.peer(call.peer);
     let header = scp_codec::header(wire::VERSION, body)
         .map_err(|error| MeshError::Unreachable { peer: call.peer, why: error.to_string() })?;
@@ -162,11 +162,11 @@ async fn begin(
 
         // Ignore the error: it means that the stream is closed, which the write below reports.
         let _ = send.set_priority(call.lane.priority());
-        progress.is(Progress::SENT);
+        progress.reach(Progress::SENT);
 
         // Send the body without copying it: for large bodies, copies are a good part of the cost.
-        let words = Bytes::from([preamble.encode().as_slice(), &header].concat());
-        return match send.write_all_chunks(&mut [words, body.clone()]).await {
+        let prefix = Bytes::from([preamble.encode().as_slice(), &header].concat());
+        return match send.write_all_chunks(&mut [prefix, body.clone()]).await {
             Ok(()) => Ok(((send, receive), used)),
             // The peer refused before everything was written; its response says why.
             Err(WriteError::Stopped(_)) => Ok(((send, receive), used)),
@@ -274,18 +274,15 @@ async fn connect(shared: &Arc<Shared>, peer: NodeId, address: SocketAddr) -> Res
         MeshError::NotAMember { peer, why: outsider.to_string() }
     })?;
 
-    let hello = hello(&connection).await.map_err(|error| match closed_as_outsider(&connection) {
+    let hello = read_hello(&connection).await.map_err(|error| match closed_as_outsider(&connection) {
         Some(why) => MeshError::NotAMember { peer, why },
         None => unreachable(error),
     })?;
-    let standing = match (theirs, hello.renew_only) {
-        (Standing::Full, false) => Standing::Full,
-        (Standing::RenewOnly, _) | (_, true) => Standing::RenewOnly,
-    };
+    let standing = if hello.renew_only { Standing::RenewOnly } else { theirs };
     Ok(Link::new(connection, certificate, true, standing))
 }
 
-async fn hello(connection: &quinn::Connection) -> Result<Hello, String> {
+async fn read_hello(connection: &quinn::Connection) -> Result<Hello, String> {
     let mut stream = connection.accept_uni().await.map_err(|error| error.to_string())?;
     let payload = wire::read_frame(&mut stream, wire::HELLO_BYTES_MAX).await;
     let payload = payload.map_err(|error| error.to_string())?;
@@ -315,7 +312,7 @@ pub(crate) fn send(shared: &Arc<Shared>, peer: NodeId, lane: Lane, message: Byte
 
     let link = link_now(shared, peer);
     if let (Lane::Probe, Ok(link)) = (lane, &link) {
-        return probe_out(link, &message).map_err(|why| MeshError::Broken { peer, why });
+        return send_probe(link, &message).map_err(|why| MeshError::Broken { peer, why });
     }
 
     let known = shared.known_peer(peer).filter(|known| known.address().is_some());
@@ -333,10 +330,11 @@ pub(crate) fn send(shared: &Arc<Shared>, peer: NodeId, lane: Lane, message: Byte
         // Ignore send errors: heartbeats and gossip are repeated periodically.
         if lane == Lane::Probe {
             if let Ok(Ok(link)) = timeout(PROBE_TIMEOUT, self::link(&task_shared, &known)).await {
-                let _ = probe_out(&link, &message);
+                let _ = send_probe(&link, &message);
             }
         } else {
-            let _ = timeout(MESSAGE_TIMEOUT, message_to(&task_shared, &known, link, lane, &message)).await;
+            let _ =
+                timeout(MESSAGE_TIMEOUT, deliver_message(&task_shared, &known, link, lane, &message)).await;
         }
         drop(permit);
     });
@@ -344,7 +342,7 @@ pub(crate) fn send(shared: &Arc<Shared>, peer: NodeId, lane: Lane, message: Byte
     Ok(())
 }
 
-fn probe_out(link: &Link, message: &[u8]) -> Result<(), String> {
+fn send_probe(link: &Link, message: &[u8]) -> Result<(), String> {
     if link.standing == Standing::RenewOnly {
         return Ok(());
     }
@@ -352,25 +350,25 @@ fn probe_out(link: &Link, message: &[u8]) -> Result<(), String> {
     link.connection.send_datagram(datagram.into()).map_err(|error| error.to_string())
 }
 
-async fn message_to(
+async fn deliver_message(
     shared: &Arc<Shared>,
     peer: &Arc<Peer>,
-    now: Option<Arc<Link>>,
+    open_link: Option<Arc<Link>>,
     lane: Lane,
     message: &[u8],
 ) -> std::io::Result<()> {
-    if let Some(link) = now
-        && message_out(&link, lane, message).await.is_ok()
+    if let Some(link) = open_link
+        && send_message(&link, lane, message).await.is_ok()
     {
         return Ok(());
     }
 
     // There was no link, or the peer has restarted since it was opened, so connect again.
     let link = link(shared, peer).await.map_err(std::io::Error::other)?;
-    message_out(&link, lane, message).await
+    send_message(&link, lane, message).await
 }
 
-async fn message_out(link: &Arc<Link>, lane: Lane, message: &[u8]) -> std::io::Result<()> {
+async fn send_message(link: &Arc<Link>, lane: Lane, message: &[u8]) -> std::io::Result<()> {
     if link.standing == Standing::RenewOnly {
         return Ok(());
     }

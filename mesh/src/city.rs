@@ -34,7 +34,10 @@ pub enum ConnectError {
 /// Checks that the chain starts with a node certificate that is valid now, and was issued by this CA or a
 /// successor of it.
 fn check_city(chain: &[CertificateDer<'static>], authority: &[u8], now: Timestamp) -> Result<NodeId, String> {
-    chain.first().ok_or("it showed no certificate")?;
+    if chain.is_empty() {
+        return Err("it showed no certificate".into());
+    }
+
     let facts = certificate::chained_to(chain, authority).map_err(|error| error.to_string())?;
     if !facts.is_valid_at(now) {
         return Err("its certificate is out of its time".into());
@@ -103,12 +106,12 @@ impl CityLink {
 
     /// Waits until the link has ended, and returns the reason.
     pub async fn closed(&self) -> String {
-        said(&self.connection.closed().await)
+        close_message(&self.connection.closed().await)
     }
 }
 
 /// The peer's reason for closing the connection, or else the error itself.
-fn said(error: &quinn::ConnectionError) -> String {
+fn close_message(error: &quinn::ConnectionError) -> String {
     match error {
         quinn::ConnectionError::ApplicationClosed(close) => {
             String::from_utf8_lossy(&close.reason).into_owned()
@@ -129,7 +132,7 @@ impl Mesh {
         let connecting = shared.endpoint.connect_with(shared.config_for_cities(), address, tls::ANY_NODE);
         let connecting = connecting.map_err(|error| unreachable(error.to_string()))?;
         let connection = match timeout(CONNECT_TIMEOUT, connecting).await {
-            Ok(connected) => connected.map_err(|error| unreachable(said(&error)))?,
+            Ok(connected) => connected.map_err(|error| unreachable(close_message(&error)))?,
             Err(_) => return Err(unreachable("no answer".into())),
         };
 

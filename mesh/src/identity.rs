@@ -236,18 +236,18 @@ impl IdentityDirectory {
     /// The identity in the city; `None` before init or join.
     pub fn load(&self) -> Result<Option<Identity>, IdentityError> {
         let key = self.load_or_create_key()?;
-        let (Some(certificate), Some(authority)) =
-            (self.read_text(NODE_CERTIFICATE)?, self.read_text(AUTHORITY_CERTIFICATE)?)
-        else {
-            return Ok(None);
-        };
+        let certificate = self.read_text(NODE_CERTIFICATE)?;
+        let authority = self.read_text(AUTHORITY_CERTIFICATE)?;
+
+        let (Some(certificate), Some(authority)) = (certificate, authority) else { return Ok(None) };
         Identity::from_text(key, &certificate, &authority).map(Some)
     }
 
     /// Stores the certificate and the CA. The CA comes first, so that a crash between the two leaves a node
     /// that has not joined.
     pub fn store(&self, identity: &Identity) -> Result<(), IdentityError> {
-        if identity.chain.len() > 2 {
+        let has_cross_certificates = identity.chain.len() > 2;
+        if has_cross_certificates {
             // The CA may be changing. Write the whole chain into the node's certificate file first, so that
             // it is usable even after a crash before the CA's file is replaced.
             let whole = [&*identity.certificate_pem, &identity.authority_pem].concat();

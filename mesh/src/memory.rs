@@ -201,11 +201,13 @@ impl Transport for MemoryTransport {
             network.travel(us, peer).await;
             let inbox = network.inner().nodes.get(&peer).and_then(|node| node.inboxes.get(&lane).cloned());
             // Without a reader, or with a full inbox, the message is lost, as on the real channels.
-            let _ = inbox.map(|inbox| inbox.try_send((us, message)));
+            if let Some(inbox) = inbox {
+                let _ = inbox.try_send((us, message));
+            }
         };
 
-        let swallowed = self.network.inner().cut.contains(&(us, peer));
-        if !swallowed {
+        let is_cut = self.network.inner().cut.contains(&(us, peer));
+        if !is_cut {
             tokio::spawn(delivery);
         }
 

@@ -127,16 +127,19 @@ type Inboxes = [Option<mpsc::Sender<(NodeId, Bytes)>>; Lane::ALL.len()];
 struct Papers {
     authority: Vec<u8>,
     ours: Certificate,
-    client: quinn::ClientConfig,
-    /// Client configuration for nodes of other cities.
-    client_of_cities: quinn::ClientConfig,
+    clients: ClientConfigs,
+}
+
+/// The configurations for dialing.
+struct ClientConfigs {
+    members: quinn::ClientConfig,
+    other_cities: quinn::ClientConfig,
 }
 
 impl Papers {
-    fn new(identity: &Identity, clients: [quinn::ClientConfig; 2]) -> Self {
+    fn new(identity: &Identity, clients: ClientConfigs) -> Self {
         let authority = identity.authority_der().to_vec();
-        let [client, client_of_cities] = clients;
-        Self { authority, ours: identity.certificate().clone(), client, client_of_cities }
+        Self { authority, ours: identity.certificate().clone(), clients }
     }
 }
 
@@ -302,11 +305,11 @@ impl Shared {
     }
 
     pub(crate) fn client_config(&self) -> quinn::ClientConfig {
-        self.papers().client.clone()
+        self.papers().clients.members.clone()
     }
 
     pub(crate) fn config_for_cities(&self) -> quinn::ClientConfig {
-        self.papers().client_of_cities.clone()
+        self.papers().clients.other_cities.clone()
     }
 
     /// The peer's entry, which is created if it is new.
@@ -331,8 +334,7 @@ impl Shared {
         let members = self.ports.members.borrow().clone();
         let is_member = |id: &NodeId| members.as_ref().is_none_or(|members| members.contains_key(id));
         let peers = self.peers();
-        let mut there = peers.values().filter(|peer| peer.address() == Some(address)).map(|peer| peer.id);
-        there.find(is_member)
+        peers.values().filter(|peer| peer.address() == Some(address)).map(|peer| peer.id).find(is_member)
     }
 
     pub(crate) fn links(&self) -> Vec<Arc<Link>> {
@@ -445,9 +447,7 @@ async fn follow_members(shared: Arc<Shared>) {
 }
 
 /// The TLS configurations for accepting connections, and for dialing members and other cities.
-fn tls_configs(
-    identity: &Identity,
-) -> Result<(quinn::ServerConfig, [quinn::ClientConfig; 2]), rustls::Error> {
+fn tls_configs(identity: &Identity) -> Result<(quinn::ServerConfig, ClientConfigs), rustls::Error> {
     let server = tls::server(identity.chain(), identity.key.to_tls())?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(server));
     let transport = Arc::new(between_members());
@@ -460,7 +460,7 @@ fn tls_configs(
     let of_cities = tls::client(identity.chain(), identity.key.to_tls(), tls::ALPN_CITY)?;
     let mut of_cities = quinn::ClientConfig::new(Arc::new(of_cities));
     of_cities.transport_config(Arc::new(transport_config(DATAGRAM_BYTES_MAX)));
-    Ok((server, [client, of_cities]))
+    Ok((server, ClientConfigs { members: client, other_cities: of_cities }))
 }
 
 /// Transport settings between members. An idle connection stays open for long and sends nothing; [`pulse`]

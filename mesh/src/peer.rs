@@ -286,7 +286,7 @@ impl Peer {
                 state.failures = state.failures.saturating_add(1);
                 state.not_before = Some(Instant::now() + pause);
                 drop(state);
-                self.tell(Some(error));
+                self.publish_outcome(Some(error));
                 None
             }
         }
@@ -315,7 +315,7 @@ impl Peer {
         };
 
         drop(state);
-        self.tell(None);
+        self.publish_outcome(None);
 
         // Only the dialer closes the redundant link. The accepting side could close the link that the dialer
         // has chosen to keep.
@@ -333,10 +333,11 @@ impl Peer {
             return false;
         }
 
+        // Both ends keep the link that the node with the smaller id has dialed.
         current.dialed_by_us == (self.us < self.id)
     }
 
-    fn tell(&self, failure: Option<MeshError>) {
+    fn publish_outcome(&self, failure: Option<MeshError>) {
         self.outcome.send_modify(|outcome| {
             outcome.count += 1;
             outcome.failure = failure;
@@ -356,17 +357,16 @@ impl Peer {
 
         // If no address was known before, keep the links: the peer may have connected from another of its
         // addresses.
-        let (keep, left): (Vec<_>, Vec<_>) = match (before, address) {
-            (Some(_), Some(new)) => {
-                state.links.drain(..).partition(|link| link.connection.remote_address() == new)
-            }
-            (None, _) | (_, None) => (std::mem::take(&mut state.links), vec![]),
-        };
+        let mut outdated = Vec::new();
+        if before.is_some()
+            && let Some(new) = address
+        {
+            outdated = state.links.extract_if(.., |link| link.connection.remote_address() != new).collect();
+        }
 
-        state.links = keep;
         drop(state);
         self.moved.send_modify(|count| *count += 1);
-        left
+        outdated
     }
 
     pub(crate) fn links(&self) -> Vec<Arc<Link>> {

@@ -24,6 +24,7 @@ pub(crate) const IDLE: Duration = Duration::from_secs(5);
 pub(crate) const REST: Duration = Duration::from_secs(300);
 /// A connection in use carries a packet at least this often: three times within [`IDLE`], so two may be lost.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_millis(1_500);
+/// Interval between two checks of all connections.
 const LOOK: Duration = Duration::from_millis(500);
 /// A check that runs later than this was delayed by our own process, so that time is not counted against any
 /// peer.

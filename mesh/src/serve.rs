@@ -44,8 +44,8 @@ pub(crate) async fn accept(shared: Arc<Shared>) {
     let guests =
         Arc::new(Guests { strangers: Semaphore::new(STRANGERS_MAX), cities: Semaphore::new(CITIES_MAX) });
     while let Some(incoming) = shared.endpoint.accept().await {
-        let free = handshakes.available_permits();
-        if HANDSHAKES_MAX - free >= HANDSHAKES_UNPROVEN_MAX && !incoming.remote_address_validated() {
+        let pending = HANDSHAKES_MAX - handshakes.available_permits();
+        if pending >= HANDSHAKES_UNPROVEN_MAX && !incoming.remote_address_validated() {
             // Ignore the error: it occurs only if the dialer has already answered a retry, which validates
             // its address.
             let _ = incoming.retry();
@@ -85,11 +85,11 @@ async fn greet(
             Ok(_permit) => city::serve(&shared, connection).await,
             Err(_) => connection.close(CloseCode::Busy.number().into(), b"too many cities are connected"),
         },
-        Some(_) | None => member(&shared, connection).await,
+        Some(_) | None => admit_member(&shared, connection).await,
     }
 }
 
-async fn member(shared: &Arc<Shared>, connection: quinn::Connection) {
+async fn admit_member(shared: &Arc<Shared>, connection: quinn::Connection) {
     match shared.judge(&connection) {
         Ok((facts, standing)) => welcome(shared, Link::new(connection, facts, false, standing)).await,
         Err(outsider) => {
@@ -111,14 +111,14 @@ async fn welcome(shared: &Arc<Shared>, link: Arc<Link>) {
         renew_only: link.standing == Standing::RenewOnly,
     };
 
-    let said = async {
+    let send_hello = async {
         let frame = scp_codec::encode(wire::VERSION, &hello).map_err(std::io::Error::other)?;
         let mut stream = link.connection.open_uni().await?;
         AsyncWriteExt::write_all(&mut stream, &frame).await?;
         stream.finish().map_err(std::io::Error::from)
     };
 
-    if !matches!(timeout(HANDSHAKE_TIMEOUT, said).await, Ok(Ok(()))) {
+    if !matches!(timeout(HANDSHAKE_TIMEOUT, send_hello).await, Ok(Ok(()))) {
         return;
     }
 
@@ -131,18 +131,22 @@ async fn welcome(shared: &Arc<Shared>, link: Arc<Link>) {
 
 /// Serves a member's connection until it ends. Both ends of a connection run this.
 pub(crate) async fn serve(shared: Arc<Shared>, peer: Arc<Peer>, link: Arc<Link>) {
-    tokio::join!(requests(&shared, &peer, &link), messages(&shared, &peer, &link), datagrams(&shared, &link));
+    tokio::join!(
+        accept_requests(&shared, &peer, &link),
+        accept_messages(&shared, &peer, &link),
+        receive_datagrams(&shared, &link)
+    );
 }
 
-async fn requests(shared: &Arc<Shared>, peer: &Arc<Peer>, link: &Arc<Link>) {
+async fn accept_requests(shared: &Arc<Shared>, peer: &Arc<Peer>, link: &Arc<Link>) {
     while let Ok((send, receive)) = link.connection.accept_bi().await {
-        shared.spawn(request(shared.clone(), peer.clone(), link.clone(), (send, receive)));
+        shared.spawn(serve_request(shared.clone(), peer.clone(), link.clone(), (send, receive)));
     }
 }
 
 type Streams = (quinn::SendStream, quinn::RecvStream);
 
-async fn request(shared: Arc<Shared>, peer: Arc<Peer>, link: Arc<Link>, mut streams: Streams) {
+async fn serve_request(shared: Arc<Shared>, peer: Arc<Peer>, link: Arc<Link>, mut streams: Streams) {
     let used = link.enter();
     let (send, receive) = &mut streams;
     let opening = timeout(OPENING_TIMEOUT, read_opening(&peer, &link, receive));
@@ -199,7 +203,7 @@ async fn read_opening(
     AsyncReadExt::read_exact(receive, &mut bytes).await.map_err(|error| invalid(error.into()))?;
 
     let preamble = Preamble::decode(bytes).map_err(invalid)?;
-    allowed(link.standing, preamble)?;
+    check_allowed(link.standing, preamble)?;
 
     let serving = match preamble.kind {
         Kind::Request => peer.serving(preamble.lane),
@@ -223,7 +227,7 @@ async fn read_opening(
 }
 
 /// Checks whether a peer with these rights (full member, or certificate renewal only) may send requests on the channel.
-fn allowed(standing: Standing, preamble: Preamble) -> Result<(), Refusal> {
+fn check_allowed(standing: Standing, preamble: Preamble) -> Result<(), Refusal> {
     let forbidden = |why: &str| Err(Refusal::new(RefusalKind::Forbidden, why));
     match (preamble.lane, standing, preamble.kind) {
         (Lane::Renew, _, Kind::Request) => Ok(()),
@@ -263,7 +267,7 @@ fn give_up(mut streams: Streams) {
     let _ = send.reset(0u32.into());
 }
 
-async fn messages(shared: &Arc<Shared>, peer: &Arc<Peer>, link: &Arc<Link>) {
+async fn accept_messages(shared: &Arc<Shared>, peer: &Arc<Peer>, link: &Arc<Link>) {
     while let Ok(stream) = link.connection.accept_uni().await {
         if link.standing != Standing::Full {
             continue;
@@ -271,12 +275,11 @@ async fn messages(shared: &Arc<Shared>, peer: &Arc<Peer>, link: &Arc<Link>) {
 
         // Drop the stream if the peer is at its limit. Gossip tolerates lost messages.
         let Ok(permit) = peer.serving(Lane::Gossip).try_acquire_owned() else { continue };
-        let shared = shared.clone();
         let from = link.peer;
-        let inner = shared.clone();
+        let task_shared = shared.clone();
         shared.spawn(async move {
             if let Ok(Ok((lane, message))) = timeout(OPENING_TIMEOUT, read_message(stream)).await {
-                inner.deliver(from, lane, message);
+                task_shared.deliver(from, lane, message);
             }
             drop(permit);
         });
@@ -290,7 +293,7 @@ async fn read_message(mut stream: quinn::RecvStream) -> Result<(Lane, Bytes), Wi
     Ok((lane, payload.into()))
 }
 
-async fn datagrams(shared: &Arc<Shared>, link: &Arc<Link>) {
+async fn receive_datagrams(shared: &Arc<Shared>, link: &Arc<Link>) {
     while let Ok(mut datagram) = link.connection.read_datagram().await {
         let is_probe = datagram.first() == Some(&Lane::Probe.code());
         if is_probe && link.standing == Standing::Full {

@@ -99,7 +99,7 @@ pub(crate) fn judge_membership(
 #[derive(Debug)]
 struct ProvenKey;
 
-fn proof(
+fn verify_signature(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
@@ -159,7 +159,7 @@ impl ServerCertVerifier for ProvenKey {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        proof(message, certificate, signed)
+        verify_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -196,7 +196,7 @@ impl ClientCertVerifier for ProvenKey {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        proof(message, certificate, signed)
+        verify_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

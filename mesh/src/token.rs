@@ -152,12 +152,12 @@ impl JoinToken {
             return Err(TokenError::Format(format));
         }
 
-        let take =
-            |from: usize| <[u8; 16]>::try_from(&rest[from..from + 16]).expect("the length was checked");
-        let authority = <[u8; 32]>::try_from(&rest[32..]).expect("the length was checked");
+        let (id, rest) = rest.split_first_chunk::<16>().expect("the length was checked");
+        let (secret, rest) = rest.split_first_chunk::<16>().expect("the length was checked");
+        let authority = <[u8; 32]>::try_from(rest).expect("the length was checked");
         Ok(Self {
-            id: JoinTokenId::from_u128(u128::from_be_bytes(take(0))),
-            secret: JoinSecret(take(16)),
+            id: JoinTokenId::from_u128(u128::from_be_bytes(*id)),
+            secret: JoinSecret(*secret),
             authority: Digest(authority),
         })
     }

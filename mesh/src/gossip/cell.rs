@@ -81,9 +81,8 @@ impl fmt::Display for CellId {
 impl Roster {
     /// The node's cell: the shortest prefix of its id that at most [`CELL_MEMBERS_MAX`] members share.
     pub fn cell_of(&self, node: NodeId) -> CellId {
-        let cells = (0..=64).map(|bits| CellId::of(node, bits));
-        let mut small = cells.filter(|cell| self.members_of(*cell).nth(CELL_MEMBERS_MAX).is_none());
-        small.next().expect("64 bits name one node")
+        let is_small = |cell: &CellId| self.members_of(*cell).nth(CELL_MEMBERS_MAX).is_none();
+        (0..=64).map(|bits| CellId::of(node, bits)).find(is_small).expect("64 bits name one node")
     }
 
     pub fn members_of(&self, cell: CellId) -> impl Iterator<Item = NodeId> + '_ {

@@ -114,7 +114,7 @@ impl Membership {
     /// Returns the direct members of this gossip group. Reuses the entries of `known` whose version is
     /// unchanged.
     pub(super) async fn members(&self, known: &BTreeMap<NodeId, Seen>) -> BTreeMap<NodeId, Seen> {
-        self.handle.with_chitchat(|chitchat| first_hand(chitchat, known)).await
+        self.handle.with_chitchat(|chitchat| direct_members(chitchat, known)).await
     }
 
     /// Publishes the members of our cell to the city-wide gossip. Only the cell's ambassadors do this.
@@ -130,7 +130,9 @@ impl Membership {
                 .filter(|(key, value)| !value.is_deleted() && !words.contains_key(*key))
                 .map(|(key, _)| key.to_owned())
                 .collect();
-            gone.iter().for_each(|key| ours.delete(key));
+            for key in &gone {
+                ours.delete(key);
+            }
 
             for (key, value) in &words {
                 if ours.get(key) != Some(value) {
@@ -144,32 +146,33 @@ impl Membership {
     /// Returns the members of all cells, as published by each cell's representatives (ambassadors). The
     /// newest version of a member wins.
     pub(super) async fn told(&self, ambassadors: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Seen> {
-        let told = |chitchat: &mut Chitchat| {
-            let mut members: BTreeMap<NodeId, Seen> = BTreeMap::new();
-            let speaks = |id: &ChitchatId| node_of(id).is_some_and(|node| ambassadors.contains(&node));
-            for (_, ambassador) in chitchat.node_states().iter().filter(|(id, _)| speaks(id)) {
-                let words = ambassador.iter_prefix(SPOKEN_FOR).filter(|(_, value)| !value.is_deleted());
-                for (key, value) in words {
-                    let node = key.strip_prefix(SPOKEN_FOR).and_then(|id| id.parse().ok());
-                    let (Some(node), Some(member)) = (node, heard(&value.value)) else { continue };
-                    match members.get(&node) {
-                        Some(known) if known.version >= member.version => {}
-                        Some(_) | None => drop(members.insert(node, member)),
-                    }
-                }
-            }
-
-            members
-        };
-        self.handle.with_chitchat(told).await
+        self.handle.with_chitchat(|chitchat| reported_members(chitchat, ambassadors)).await
     }
+}
+
+fn reported_members(chitchat: &Chitchat, ambassadors: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Seen> {
+    let is_ambassador = |id: &ChitchatId| node_of(id).is_some_and(|node| ambassadors.contains(&node));
+
+    let mut members: BTreeMap<NodeId, Seen> = BTreeMap::new();
+    for (_, ambassador) in chitchat.node_states().iter().filter(|(id, _)| is_ambassador(id)) {
+        let words = ambassador.iter_prefix(SPOKEN_FOR).filter(|(_, value)| !value.is_deleted());
+        for (key, value) in words {
+            let node = key.strip_prefix(SPOKEN_FOR).and_then(|id| id.parse().ok());
+            let (Some(node), Some(member)) = (node, heard(&value.value)) else { continue };
+            if members.get(&node).is_none_or(|known| known.version < member.version) {
+                members.insert(node, member);
+            }
+        }
+    }
+
+    members
 }
 
 fn node_of(id: &ChitchatId) -> Option<NodeId> {
     node_at(id.gossip_advertise_addr)
 }
 
-fn first_hand(chitchat: &Chitchat, known: &BTreeMap<NodeId, Seen>) -> BTreeMap<NodeId, Seen> {
+fn direct_members(chitchat: &Chitchat, known: &BTreeMap<NodeId, Seen>) -> BTreeMap<NodeId, Seen> {
     let mut newest: BTreeMap<NodeId, (&ChitchatId, &NodeState)> = BTreeMap::new();
     for (id, state) in chitchat.node_states() {
         let Some(node) = node_of(id) else { continue };

@@ -200,8 +200,8 @@ impl Shared {
 }
 
 fn check_fact(key: &str, value: &str) -> Result<(), FactError> {
-    let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-    if key.is_empty() || key.len() > FACT_KEY_BYTES_MAX || !key.bytes().all(inner) {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
+    if key.is_empty() || key.len() > FACT_KEY_BYTES_MAX || !key.bytes().all(is_allowed) {
         return Err(FactError::Key);
     }
     if value.len() > FACT_VALUE_BYTES_MAX {
@@ -287,7 +287,7 @@ impl Task {
             let roster = self.roster.borrow_and_update().clone();
             if !Arc::ptr_eq(&roster, &self.place.roster) {
                 self.place = RosterPosition::new(self.us, roster);
-                self.meet();
+                self.update_partners();
                 self.has_changed = true;
             }
 
@@ -301,15 +301,15 @@ impl Task {
                 () = tokio::time::sleep_until(due - sooner) => {
                     due = Instant::now() + VIEW_INTERVAL_MAX;
                     self.has_changed = false;
-                    self.take_part().await;
-                    self.tell_facts().await;
-                    self.refresh().await;
+                    self.update_circles().await;
+                    self.publish_facts().await;
+                    self.rebuild_view().await;
                 }
                 Some(news) = self.arriving.recv() => self.pass_on(&news),
                 () = shared.facts_changed.notified() => {
                     self.has_changed = true;
                     self.is_news = true;
-                    self.tell_facts().await;
+                    self.publish_facts().await;
                 }
                 changed = self.roster.changed() => if changed.is_err() { return },
             }
@@ -330,15 +330,20 @@ impl Task {
 
     fn send_on(&self, news: &News) {
         let roster = &self.place.roster;
-        news.next(self.us, roster).into_iter().for_each(|node| self.router.tell(node, news));
+        for node in news.next(self.us, roster) {
+            self.router.tell(node, news);
+        }
+
         if news.way == Way::Up {
             let abroad = News { way: Way::Abroad, ..news.clone() };
-            news.abroad(self.us, roster).into_iter().for_each(|voter| self.router.tell(voter, &abroad));
+            for voter in news.abroad(self.us, roster) {
+                self.router.tell(voter, &abroad);
+            }
         }
     }
 
     /// Updates the exchange partners after the roster has changed.
-    fn meet(&self) {
+    fn update_partners(&self) {
         for circle in self.circles.keys() {
             let partners = Partners::new(self.us, &self.place.ring(*circle), &self.place.roster);
             self.router.meet(*circle, partners);
@@ -346,7 +351,7 @@ impl Task {
     }
 
     /// Joins and leaves gossip groups according to the member list, and restarts any that have stopped.
-    async fn take_part(&mut self) {
+    async fn update_circles(&mut self) {
         let mut wanted = BTreeSet::from([Circle::Cell(self.place.cell)]);
         if self.place.corresponds {
             wanted.insert(Circle::CityWide);
@@ -365,7 +370,7 @@ impl Task {
         }
     }
 
-    async fn tell_facts(&mut self) {
+    async fn publish_facts(&mut self) {
         let cell = self.place.cell;
         let Some(membership) = self.circles.get(&Circle::Cell(cell)) else { return };
 
@@ -379,9 +384,10 @@ impl Task {
         }
     }
 
-    async fn refresh(&mut self) {
-        let RosterPosition { roster, cell: own_cell, .. } = &self.place;
-        let own_cell = *own_cell;
+    async fn rebuild_view(&mut self) {
+        let roster = &self.place.roster;
+        let own_cell = self.place.cell;
+
         let mut members = BTreeMap::new();
         let city_wide = self.circles.get(&Circle::CityWide);
         if roster.voters.contains(&self.us)

@@ -73,7 +73,10 @@ impl News {
 
         let position = |node: NodeId| order.iter().position(|other| *other == node);
         let (Some(origin), Some(ours)) = (position(self.node), position(us)) else { return Vec::new() };
-        let mut ranks = ring::children((ours + order.len() - origin) % order.len(), order.len());
+
+        // A member's rank is its distance from the origin along the ring.
+        let own_rank = (ours + order.len() - origin) % order.len();
+        let mut ranks = ring::children(own_rank, order.len());
         let mut next = Vec::new();
         while let Some(rank) = ranks.pop() {
             let node = order[(origin + rank) % order.len()];
@@ -164,13 +167,11 @@ impl Allowance {
             self.counted = Instant::now();
         }
 
-        match self.left.checked_sub(1) {
-            Some(left) => {
-                self.left = left;
-                true
-            }
-            None => false,
+        if self.left == 0 {
+            return false;
         }
+        self.left -= 1;
+        true
     }
 }
 

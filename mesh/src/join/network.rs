@@ -68,17 +68,17 @@ async fn lost_in_a_round(connection: &quinn::Connection, size: usize) -> u32 {
         }
         Instant::now()
     };
-    PACKETS - echoes(connection, sending).await
+    PACKETS - count_echoes(connection, sending).await
 }
 
 /// The number of distinct packets that came back in time.
-async fn echoes(connection: &quinn::Connection, sending: impl Future<Output = Instant>) -> u32 {
+async fn count_echoes(connection: &quinn::Connection, sending: impl Future<Output = Instant>) -> u32 {
     let mut seen = std::collections::BTreeSet::new();
     tokio::pin!(sending);
 
-    let mut deadline = None;
+    let mut last_sent_at = None;
     while seen.len() < PACKETS as usize {
-        let until = deadline.map(|last: Instant| last + LAST_ECHO);
+        let until = last_sent_at.map(|last: Instant| last + LAST_ECHO);
         let echo = async {
             match until {
                 Some(until) => timeout_at(until, connection.read_datagram()).await.ok(),
@@ -87,9 +87,13 @@ async fn echoes(connection: &quinn::Connection, sending: impl Future<Output = In
         };
 
         tokio::select! {
-            last = &mut sending, if deadline.is_none() => deadline = Some(last),
+            last = &mut sending, if last_sent_at.is_none() => last_sent_at = Some(last),
             echo = echo => match echo {
-                Some(Ok(packet)) => seen.extend(packet.get(1).copied()),
+                Some(Ok(packet)) => {
+                    if let Some(&number) = packet.get(1) {
+                        seen.insert(number);
+                    }
+                }
                 Some(Err(_)) | None => break,
             },
         }

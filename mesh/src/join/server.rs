@@ -1,10 +1,9 @@
 //! The server side of the join protocol: serves an unauthenticated peer's requests on the join lane.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use scp_model::{PROTOCOL, PROTOCOL_DISTANCE_MAX, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
 use tokio::time::timeout;
 
 use super::{CLOCK_SKEW_MS_MAX, JoinRefusal, JoinReply, JoinRequest, Stranger};
@@ -44,7 +43,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, connection: &quinn::Connection) 
     let Some(Ok(facts)) = chain.first().map(|leaf| Certificate::parse(leaf)) else { return };
     let stranger = Stranger { public_key: facts.public_key, address: connection.remote_address() };
     let session = async {
-        tokio::join!(asks(shared, connection, stranger), echo(connection));
+        tokio::join!(serve_requests(shared, connection, stranger), echo(connection));
     };
     let _ = timeout(SESSION_MAX, session).await;
     connection.close(0u32.into(), b"the join is over");
@@ -60,9 +59,9 @@ async fn echo(connection: &quinn::Connection) {
 }
 
 /// Serves one request at a time: an unauthenticated peer needs no more.
-async fn asks(shared: &Arc<Shared>, connection: &quinn::Connection, stranger: Stranger) {
+async fn serve_requests(shared: &Arc<Shared>, connection: &quinn::Connection, stranger: Stranger) {
     while let Ok((mut send, mut receive)) = connection.accept_bi().await {
-        let answer = match read(&mut receive).await {
+        let answer = match read_request(&mut receive).await {
             Ok(ask) => answer(shared, stranger, ask).await,
             Err(error) => Err(JoinRefusal::Invalid { field: "request".into(), why: error.to_string() }),
         };
@@ -73,7 +72,7 @@ async fn asks(shared: &Arc<Shared>, connection: &quinn::Connection, stranger: St
     }
 }
 
-async fn read(receive: &mut quinn::RecvStream) -> Result<Ask, WireError> {
+async fn read_request(receive: &mut quinn::RecvStream) -> Result<Ask, WireError> {
     let payload = wire::read_frame(receive, Lane::Join.limits().bytes_max).await?;
     Ok(scp_codec::from_payload(&payload)?)
 }
@@ -83,13 +82,13 @@ async fn answer(shared: &Arc<Shared>, stranger: Stranger, ask: Ask) -> Result<Sa
     match ask {
         Ask::Examine { protocol, mesh_address } => {
             protocols(protocol)?;
-            address(shared, stranger, mesh_address)?;
+            check_address(shared, stranger, mesh_address)?;
             Ok(Say::Examined { clock: now, seen_at: stranger.address })
         }
         Ask::Join(request) => {
             protocols(request.profile.protocol)?;
             clocks(request.clock, now)?;
-            address(shared, stranger, request.profile.mesh_address)?;
+            check_address(shared, stranger, request.profile.mesh_address)?;
             let reply = shared.ports.service.join(stranger, *request).await?;
             Ok(Say::Joined(Box::new(reply)))
         }
@@ -112,7 +111,7 @@ pub(super) fn clocks(node: Timestamp, city: Timestamp) -> Result<(), JoinRefusal
     Err(JoinRefusal::ClockOff { skew_ms, ahead: node > city })
 }
 
-fn address(shared: &Arc<Shared>, stranger: Stranger, address: SocketAddr) -> Result<(), JoinRefusal> {
+fn check_address(shared: &Arc<Shared>, stranger: Stranger, address: SocketAddr) -> Result<(), JoinRefusal> {
     if address.ip().is_unspecified() || address.port() == 0 {
         let why = format!("{address} is not an address that others can reach; advertise one");
         return Err(JoinRefusal::Invalid { field: "mesh_address".into(), why });

@@ -118,8 +118,9 @@ impl Hearing {
                 late.ask.push(*node);
                 if heard.asked.is_some() {
                     late.alarm.push(*node);
+                } else {
+                    heard.asked = Some(now);
                 }
-                heard.asked.get_or_insert(now);
             }
         }
         late

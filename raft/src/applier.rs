@@ -159,11 +159,11 @@ impl Applier {
     pub(crate) fn end_replay(&self) {
         let mut applied = self.lock();
         applied.replaying = false;
-        self.show(applied);
+        self.publish(applied);
     }
 
     /// Publishes the applied state first, and then notifies those who wait for it.
-    fn show(&self, mut applied: MutexGuard<'_, Applied>) {
+    fn publish(&self, mut applied: MutexGuard<'_, Applied>) {
         if applied.replaying {
             return;
         }
@@ -200,7 +200,7 @@ impl Applier {
     fn apply_here(&self, mut batch: Vec<EntryResponder<Types>>) -> io::Result<()> {
         let mut answers: Vec<(ApplyResponder<Types>, Answer)> = Vec::new();
         let mut applied = self.lock();
-        let mut known = Ok(());
+        let mut result = Ok(());
 
         if scp_mutant::on("apply-skips-an-entry") && batch.len() > 1 {
             batch.remove(batch.len() - 2);
@@ -213,7 +213,7 @@ impl Applier {
                 EntryPayload::Normal(command) => match applied.machine.apply(id.index, &command.0) {
                     Ok(answer) => Answer(answer),
                     Err(too_new) => {
-                        known = Err(self.stop(too_new));
+                        result = Err(self.stop(too_new));
                         break;
                     }
                 },
@@ -224,15 +224,17 @@ impl Applier {
             };
 
             applied.last = Some(id);
-            answers.extend(responder.map(|responder| (responder, answer)));
+            if let Some(responder) = responder {
+                answers.push((responder, answer));
+            }
         }
 
-        self.show(applied);
+        self.publish(applied);
         for (responder, answer) in answers {
             responder.send(answer);
         }
 
-        known
+        result
     }
 }
 
@@ -315,8 +317,8 @@ impl RaftStateMachine<Types> for Applier {
         let applier = self.clone();
         let meta = meta.clone();
         let installed = self.worker.run(move || {
-            let known = applier.lock().machine.can_restore(&mut file.state()?);
-            known.map_err(|too_new| applier.stop(too_new))?;
+            let restorable = applier.lock().machine.can_restore(&mut file.state()?);
+            restorable.map_err(|too_new| applier.stop(too_new))?;
 
             let file = applier.snapshots.adopt(&file)?;
             let mut applied = applier.lock();
@@ -326,7 +328,7 @@ impl RaftStateMachine<Types> for Applier {
             if !scp_mutant::on("install-without-membership") {
                 applied.membership = meta.last_membership;
             }
-            applier.show(applied);
+            applier.publish(applied);
             Ok(())
         });
 

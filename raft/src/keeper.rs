@@ -74,10 +74,10 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
         let grown = core.log.grown();
         let mut standing = core.returning.standing();
         loop {
-            let told = Told::now(&core);
+            let inputs = StatusInputs::now(&core);
             // An openraft that has ended does not mean a stopped node: the condition decides what is published.
-            if told.group.state != ServerState::Shutdown {
-                inner.publish(told.status(&inner, &core));
+            if inputs.group.state != ServerState::Shutdown {
+                inner.publish(inputs.status(&inner, &core));
             }
 
             match condition(&core, &stop) {
@@ -88,7 +88,7 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
                     let recovered = async { reopen(&inner, core.close().await).await };
                     tokio::select! {
                         () = recovered => break,
-                        () = asked(&mut stop) => return,
+                        () = stop_requested(&mut stop) => return,
                     }
                 }
                 Condition::TooNew(why) => {
@@ -96,16 +96,16 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
                     inner.ended(Role::Stopped, &why);
                     return;
                 }
-                Condition::Panicked => return panicked(&inner),
+                Condition::Panicked => return report_panic(&inner),
             }
 
             tokio::select! {
-                lasts = news(&core, &mut roles, &mut logs, &told) => {
+                is_running = await_status_change(&core, &mut roles, &mut logs, &inputs) => {
                     // openraft has stopped although the disk is healthy. Unless the stop was requested, one
                     // of its tasks has panicked.
-                    if !lasts && condition(&core, &stop) == Condition::Healthy {
+                    if !is_running && condition(&core, &stop) == Condition::Healthy {
                         if !*stop.borrow() {
-                            panicked(&inner);
+                            report_panic(&inner);
                         }
                         return;
                     }
@@ -120,15 +120,15 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
                     }
                     hand_over(&inner, &core).await;
                 },
-                () = asked(&mut stop) => return,
+                () = stop_requested(&mut stop) => return,
             }
         }
     }
 }
 
-/// Waits until the status would differ from the last published one, `told`. Membership and leader changes
+/// Waits until the status would differ from the one that was built from `inputs`. Membership and leader changes
 /// return immediately; the log is polled every `PACE`. Returns false if openraft has stopped.
-async fn news(core: &Core, roles: &mut Roles, logs: &mut Logs, told: &Told) -> bool {
+async fn await_status_change(core: &Core, roles: &mut Roles, logs: &mut Logs, inputs: &StatusInputs) -> bool {
     loop {
         let next = Instant::now() + PACE;
         let paced = async {
@@ -145,7 +145,7 @@ async fn news(core: &Core, roles: &mut Roles, logs: &mut Logs, told: &Told) -> b
             changed = paced => changed,
         };
 
-        if changed.is_err() || told.is_old(core) {
+        if changed.is_err() || inputs.are_outdated(core) {
             return changed.is_ok();
         }
     }
@@ -153,13 +153,13 @@ async fn news(core: &Core, roles: &mut Roles, logs: &mut Logs, told: &Told) -> b
 
 /// The inputs of the last published status. On a leader the metrics change with each peer response, so a
 /// status is rebuilt only if these inputs differ.
-struct Told {
+struct StatusInputs {
     group: RaftServerMetrics<Types>,
     log: RaftDataMetrics<Types>,
     overgrown: bool,
 }
 
-impl Told {
+impl StatusInputs {
     fn now(core: &Core) -> Self {
         Self {
             group: Roles::now(&core.raft),
@@ -169,15 +169,15 @@ impl Told {
     }
 
     /// Whether a status built now would differ.
-    fn is_old(&self, core: &Core) -> bool {
+    fn are_outdated(&self, core: &Core) -> bool {
         let logs = core.raft.data_metrics();
-        let told = &self.log;
+        let before = &self.log;
         let now = logs.borrow_watched();
-        let same = told.last_log == now.last_log
-            && told.local_committed == now.local_committed
-            && told.last_applied == now.last_applied
-            && told.snapshot == now.snapshot
-            && told.replication == now.replication;
+        let same = before.last_log == now.last_log
+            && before.local_committed == now.local_committed
+            && before.last_applied == now.last_applied
+            && before.snapshot == now.snapshot
+            && before.replication == now.replication;
         !same || self.group != Roles::now(&core.raft) || self.overgrown != core.log.is_overgrown()
     }
 
@@ -212,12 +212,12 @@ impl Told {
     }
 }
 
-fn panicked(inner: &Inner) {
+fn report_panic(inner: &Inner) {
     tracing::error!("Raft panicked on this node");
     inner.ended(Role::Panicked, "Raft panicked: restart scpd and report this");
 }
 
-async fn asked(stop: &mut watch::Receiver<bool>) {
+async fn stop_requested(stop: &mut watch::Receiver<bool>) {
     // An error means that the node was dropped, which also counts as a stop request.
     let _ = stop.wait_for(|stop| *stop).await;
 }
@@ -286,11 +286,9 @@ async fn hand_over(inner: &Arc<Inner>, core: &Core) {
         let answer = ask(&*inner.parts.network, voter, &Request::Writable, timeout).await;
         if matches!(answer, Ok(Response::Writable)) {
             tracing::warn!(%voter, "handing leadership over: the disk here takes no writes");
-            if core.transfer_to(voter).await.is_err() {
-                return;
-            }
-            // Do not wait for the transfer. It ends within an election timeout, and the next retry checks
-            // whether this node still leads.
+            // Ignore a failure, and do not wait for the transfer. It ends within an election timeout, and the
+            // next retry checks whether this node still leads.
+            let _ = core.transfer_to(voter).await;
             return;
         }
     }
@@ -346,7 +344,7 @@ pub(crate) async fn compact(inner: &Inner, core: &Core) -> io::Result<()> {
 
 /// The current status of openraft and the log, as our status type.
 pub(crate) fn status(inner: &Inner, core: &Core) -> Status {
-    Told::now(core).status(inner, core)
+    StatusInputs::now(core).status(inner, core)
 }
 
 /// Converts openraft's instants to tokio's. Both use the same clock, but openraft's type is opaque.

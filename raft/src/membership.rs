@@ -11,15 +11,7 @@ use openraft::{
 use scp_model::NodeId;
 use tokio::time::timeout;
 
-use crate::{
-    core::Core,
-    error::ChangeError,
-    keeper,
-    raft::Raft,
-    roles::Roles,
-    status::Role,
-    types::{LogId, Types},
-};
+use crate::{core::Core, error::ChangeError, keeper, raft::Raft, roles::Roles, status::Role, types::Types};
 
 /// Maximum number of entries that a node may lag and still become a voter.
 const LAG_MAX: u64 = 1000;
@@ -33,7 +25,7 @@ impl Raft {
             return Ok(status.last_log);
         }
         self.await_ready(&core).await?;
-        changed(core.raft.add_learner(node, (), false).await)
+        committed_index(core.raft.add_learner(node, (), false).await)
     }
 
     /// Replaces the set of voters, using joint consensus unless every old quorum overlaps every new one. Each
@@ -64,10 +56,12 @@ impl Raft {
         // A leader of release 0.4 may finish an interrupted change before it has committed an entry of its
         // own. Going straight to other voters from here could then leave two quorums that do not overlap.
         if let Some(pending) = interrupted_change(&core, &voters) {
-            changed(core.raft.change_membership(ChangeMembers::ReplaceAllVoters(pending), true).await)?;
+            committed_index(
+                core.raft.change_membership(ChangeMembers::ReplaceAllVoters(pending), true).await,
+            )?;
         }
 
-        changed(core.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), true).await)
+        committed_index(core.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), true).await)
     }
 
     /// Takes a learner out of the group. A voter has to be made a learner first.
@@ -86,7 +80,7 @@ impl Raft {
 
         let change = ChangeMembers::RemoveNodes(BTreeSet::from([node]));
         self.await_ready(&core).await?;
-        changed(core.raft.change_membership(change, false).await)
+        committed_index(core.raft.change_membership(change, false).await)
     }
 
     /// Waits until a new leader has committed an entry of its own, before which openraft refuses changes.
@@ -118,11 +112,11 @@ fn interrupted_change(core: &Core, wanted: &BTreeSet<NodeId>) -> Option<BTreeSet
     if sets.len() > 1 && !sets.contains(wanted) { sets.last().cloned() } else { None }
 }
 
-fn changed(
+fn committed_index(
     result: Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>,
 ) -> Result<u64, ChangeError> {
     match result {
-        Ok(response) => Ok(index(response.log_id)),
+        Ok(response) => Ok(response.log_id.index),
         Err(RaftError::Fatal(error)) => Err(ChangeError::Unknown(error.to_string())),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
             Err(ChangeError::NotLeader { leader: forward.leader_id })
@@ -143,8 +137,4 @@ fn changed(
             error @ (ClientWriteError::LogEntryDiscarded(_) | ClientWriteError::PreconditionFailed(_)),
         )) => Err(ChangeError::Unknown(error.to_string())),
     }
-}
-
-fn index(id: LogId) -> u64 {
-    id.index
 }

@@ -131,10 +131,10 @@ impl Raft {
         let disk = ports.disk.clone();
         let node = config.node;
 
-        let about = config.clone();
+        let worker_config = config.clone();
         let opened = worker.run(move || {
             check_identity(&*disk, node)?;
-            Ok::<_, StartError>((Snapshots::open(disk.clone())?, Returning::open(disk, &about)?))
+            Ok::<_, StartError>((Snapshots::open(disk.clone())?, Returning::open(disk, &worker_config)?))
         });
         let (snapshots, returning) =
             opened.await.map_err(|_| StartError::Core("the runtime is shutting down".into()))??;
@@ -154,7 +154,7 @@ impl Raft {
             clock,
             writes: Semaphore::new(parts.config.writes_max),
             write_bytes: Semaphore::new(write_bytes.min(Semaphore::MAX_PERMITS)),
-            status: watch::channel(unknown(node)).0,
+            status: watch::channel(initial_status(node)).0,
             stop: watch::channel(false).0,
             core: RwLock::new(Some(core.clone())),
             parts,
@@ -226,7 +226,7 @@ impl Raft {
 
         tokio::select! {
             biased;
-            there = self.await_applied(index, deadline) => there.map(|()| index),
+            applied = self.await_applied(index, deadline) => applied.map(|()| index),
             () = self.out_of_reach(index) => {
                 Err(ReadError::Behind { applied: self.applied(), needed: index })
             }
@@ -294,8 +294,8 @@ impl Raft {
             return Ok(());
         }
 
-        let there = applied.wait_for(|applied| applied.is_some_and(|applied| applied >= needed));
-        match timeout_at(deadline, there).await {
+        let reached = applied.wait_for(|applied| applied.is_some_and(|applied| applied >= needed));
+        match timeout_at(deadline, reached).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ReadError::Stopped),
             Err(_) => Err(ReadError::Behind { applied: self.applied(), needed }),
@@ -407,7 +407,7 @@ impl Raft {
     }
 }
 
-fn unknown(node: NodeId) -> Status {
+fn initial_status(node: NodeId) -> Status {
     Status {
         node,
         role: Role::Learner,

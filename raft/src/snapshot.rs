@@ -303,6 +303,8 @@ impl Snapshots {
         body.end_frame()?;
         state.write(&mut body)?;
         body.flush()?;
+
+        // An empty frame ends the file.
         body.end_frame()?;
         Ok(Offer { last: head.last, bytes: body.at, crc: body.crc })
     }
@@ -384,17 +386,14 @@ impl Snapshots {
         }
 
         incoming.file.sync()?;
-        let verified = SnapshotFile::verify(incoming.file.clone());
-        match verified {
-            Ok(file) if file.offer == offer => Ok(file),
-            Ok(_) => {
-                *slot = None;
-                Err(invalid("the checksum does not match the offer"))
-            }
-            Err(error) => {
-                *slot = None;
-                Err(error)
-            }
-        }
+        let error = match SnapshotFile::verify(incoming.file.clone()) {
+            Ok(file) if file.offer == offer => return Ok(file),
+            Ok(_) => invalid("the checksum does not match the offer"),
+            Err(error) => error,
+        };
+
+        // Discard what was received, so that the next offer starts from the beginning.
+        *slot = None;
+        Err(error)
     }
 }

@@ -90,26 +90,28 @@ impl Raft {
         self.writes.try_send(Waiting { commands, answer }).map_err(|_| WriteError::Overloaded)?;
         match timeout(inner.parts.config.write_timeout, answered).await {
             Ok(Ok(written)) => written,
-            Ok(Err(_)) => Ok(unknown(count, &"agreement stopped".into())),
-            Err(_) => Ok(unknown(count, &texts::no_quorum_confirmed_in_time())),
+            Ok(Err(_)) => Ok(unknown_outcomes(count, &"agreement stopped".into())),
+            Err(_) => Ok(unknown_outcomes(count, &texts::no_quorum_confirmed_in_time())),
         }
     }
 }
 
-fn unknown(count: usize, why: &Text) -> Vec<Written> {
+fn unknown_outcomes(count: usize, why: &Text) -> Vec<Written> {
     (0..count).map(|_| Err(WriteError::Unknown { why: why.clone() })).collect()
 }
 
 /// Collects waiting commands into batches, and submits each batch to the `Core`.
 pub(crate) async fn serve(inner: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
     let mut next: Vec<Waiting> = Vec::new();
-    let mut under_way = FuturesUnordered::new();
-    let mut travelling = 0;
+    let mut groups_in_flight = FuturesUnordered::new();
+    let mut commands_in_flight = 0;
     loop {
         // Poll the batches in flight first, so that each batch is submitted to openraft before the next one is formed.
         tokio::select! {
             biased;
-            Some(commands) = under_way.next(), if !under_way.is_empty() => travelling -= commands,
+            Some(commands) = groups_in_flight.next(), if !groups_in_flight.is_empty() => {
+                commands_in_flight -= commands;
+            }
             // No limit is needed here, because the number of concurrent writes is already bounded.
             count = waiting.recv_many(&mut next, usize::MAX) => if count == 0 { break },
         }
@@ -120,34 +122,35 @@ pub(crate) async fn serve(inner: Weak<Inner>, mut waiting: mpsc::Receiver<Waitin
         let commands: usize = next.iter().map(|waiting| waiting.commands.len()).sum();
         // Allow a second batch in flight only if it has at least `COMPANY` commands, and half as many as the first.
         // Callers that were answered together send their next commands at about the same time, so the wait is short.
-        let room = if commands < COMPANY.max(travelling / 2) { 1 } else { GROUPS_MAX };
-        if next.is_empty() || under_way.len() >= room {
+        let room = if commands < COMPANY.max(commands_in_flight / 2) { 1 } else { GROUPS_MAX };
+        if next.is_empty() || groups_in_flight.len() >= room {
             continue;
         }
         let Some(inner) = inner.upgrade() else { return };
 
-        travelling += commands;
-        under_way.push(carry_out(inner, std::mem::take(&mut next)).map(move |()| commands));
+        commands_in_flight += commands;
+        let group = std::mem::take(&mut next);
+        groups_in_flight.push(write_group(inner, group).map(move |()| commands));
     }
 
-    while under_way.next().await.is_some() {}
+    while groups_in_flight.next().await.is_some() {}
 }
 
-async fn carry_out(inner: Arc<Inner>, group: Vec<Waiting>) {
+async fn write_group(inner: Arc<Inner>, group: Vec<Waiting>) {
     let commands = group.iter().flat_map(|waiting| waiting.commands.iter().cloned()).collect();
-    let written = within_time(&inner, commands).await;
-    tell(group, written);
+    let written = submit_with_timeout(&inner, commands).await;
+    answer_callers(group, written);
 }
 
-async fn within_time(inner: &Arc<Inner>, commands: Vec<Bytes>) -> Result<Vec<Written>, WriteError> {
+async fn submit_with_timeout(inner: &Arc<Inner>, commands: Vec<Bytes>) -> Result<Vec<Written>, WriteError> {
     let core = inner.core().ok_or(WriteError::Stopped)?;
     let count = commands.len();
     let written = timeout(inner.parts.config.write_timeout, submit(inner, &core, commands)).await;
-    written.unwrap_or_else(|_| Ok(unknown(count, &texts::no_quorum_confirmed_in_time())))
+    written.unwrap_or_else(|_| Ok(unknown_outcomes(count, &texts::no_quorum_confirmed_in_time())))
 }
 
 /// Delivers to each caller the outcome of its commands.
-fn tell(group: Vec<Waiting>, written: Result<Vec<Written>, WriteError>) {
+fn answer_callers(group: Vec<Waiting>, written: Result<Vec<Written>, WriteError>) {
     let mut written = written.map(Vec::into_iter);
     for Waiting { commands, answer } in group {
         let own = written.as_mut().map(|written| written.by_ref().take(commands.len()).collect());

@@ -27,10 +27,11 @@ impl FileDisk {
     /// Opens `dir`, making it when it is not there, and locks it against other processes.
     pub fn open(dir: impl Into<PathBuf>) -> Result<Self, DiskError> {
         let dir = dir.into();
-        std::fs::create_dir_all(&dir).map_err(|error| named(&dir, error))?;
+        std::fs::create_dir_all(&dir).map_err(|error| disk_error(&dir, error))?;
 
         // Restrict access to the owner, because the log contains the city's secrets.
-        std::fs::set_permissions(&dir, Permissions::from_mode(0o700)).map_err(|error| named(&dir, error))?;
+        std::fs::set_permissions(&dir, Permissions::from_mode(0o700))
+            .map_err(|error| disk_error(&dir, error))?;
 
         let path = dir.join(LOCK);
         let lock = OpenOptions::new()
@@ -38,16 +39,16 @@ impl FileDisk {
             .truncate(false)
             .write(true)
             .open(&path)
-            .map_err(|error| named(&path, error))?;
+            .map_err(|error| disk_error(&path, error))?;
         match rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
             Err(rustix::io::Errno::WOULDBLOCK) => {
                 return Err(DiskError::Failed(format!("{} is in use by another process", dir.display())));
             }
-            Err(error) => return Err(named(&path, error.into())),
+            Err(error) => return Err(disk_error(&path, error.into())),
         }
 
-        let dir_file = File::open(&dir).map_err(|error| named(&dir, error))?;
+        let dir_file = File::open(&dir).map_err(|error| disk_error(&dir, error))?;
         let disk = Self { dir, dir_file, _lock: lock };
         disk.sync_dir()?;
         Ok(disk)
@@ -62,40 +63,43 @@ impl Disk for FileDisk {
             .read(true)
             .write(true)
             .open(&path)
-            .map_err(|error| named(&path, error))?;
+            .map_err(|error| disk_error(&path, error))?;
 
         // Remove a half-created file, which is useless and takes space.
         zero(&file, size).map_err(|error| {
             let _ = std::fs::remove_file(&path);
-            named(&path, error)
+            disk_error(&path, error)
         })?;
         Ok(Arc::new(OpenFile { file, path }))
     }
 
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
         let path = self.dir.join(name);
-        let file =
-            OpenOptions::new().read(true).write(true).open(&path).map_err(|error| named(&path, error))?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(&path)
+            .map_err(|error| disk_error(&path, error))?;
         Ok(Arc::new(OpenFile { file, path }))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let from = self.dir.join(from);
-        std::fs::rename(&from, self.dir.join(to)).map_err(|error| named(&from, error))
+        std::fs::rename(&from, self.dir.join(to)).map_err(|error| disk_error(&from, error))
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
         let path = self.dir.join(name);
         match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(named(&path, error)),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(disk_error(&path, error)),
             _ => Ok(()),
         }
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {
         let mut names = Vec::new();
-        for entry in std::fs::read_dir(&self.dir).map_err(|error| named(&self.dir, error))? {
-            let name = entry.map_err(|error| named(&self.dir, error))?.file_name();
+        for entry in std::fs::read_dir(&self.dir).map_err(|error| disk_error(&self.dir, error))? {
+            let name = entry.map_err(|error| disk_error(&self.dir, error))?.file_name();
             if let Some(name) = name.to_str().filter(|&name| name != LOCK) {
                 names.push(name.to_owned());
             }
@@ -106,7 +110,7 @@ impl Disk for FileDisk {
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {
-        self.dir_file.sync_all().map_err(|error| named(&self.dir, error))
+        self.dir_file.sync_all().map_err(|error| disk_error(&self.dir, error))
     }
 
     fn place(&self) -> Executor {
@@ -145,23 +149,23 @@ struct OpenFile {
 
 impl DiskFile for OpenFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.file.write_all_at(bytes, offset).map_err(|error| named(&self.path, error))
+        self.file.write_all_at(bytes, offset).map_err(|error| disk_error(&self.path, error))
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), DiskError> {
-        self.file.read_exact_at(into, offset).map_err(|error| named(&self.path, error))
+        self.file.read_exact_at(into, offset).map_err(|error| disk_error(&self.path, error))
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        self.file.sync_data().map_err(|error| named(&self.path, error))
+        self.file.sync_data().map_err(|error| disk_error(&self.path, error))
     }
 
     fn size(&self) -> Result<u64, DiskError> {
-        self.file.metadata().map(|metadata| metadata.len()).map_err(|error| named(&self.path, error))
+        self.file.metadata().map(|metadata| metadata.len()).map_err(|error| disk_error(&self.path, error))
     }
 }
 
-fn named(path: &Path, error: std::io::Error) -> DiskError {
+fn disk_error(path: &Path, error: std::io::Error) -> DiskError {
     let name = || path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => DiskError::Full,

@@ -108,11 +108,11 @@ impl SegmentHead {
         if format == 0 || format > FORMAT {
             return Err(HeadError::Format(format));
         }
-        if head_checksum(bytes) != number32(bytes, 12) {
+        if head_checksum(bytes) != read_u32(bytes, 12) {
             return Err(HeadError::Checksum);
         }
 
-        let length = number32(bytes, HEAD_CHECKED_FROM) as usize;
+        let length = read_u32(bytes, HEAD_CHECKED_FROM) as usize;
         let from = HEAD_CHECKED_FROM + 4;
         let body = bytes.get(from..from.saturating_add(length)).ok_or(HeadError::Malformed)?;
         let body: HeadBody = scp_codec::from_payload(body).map_err(|_| HeadError::Malformed)?;
@@ -214,19 +214,19 @@ impl<'a> Group<'a> {
     /// Parses the complete, undamaged group at the start of `bytes`.
     pub(crate) fn parse(salt: u64, bytes: &'a [u8]) -> Option<Self> {
         let head = bytes.get(..GROUP_HEAD_BYTES)?;
-        if number32(head, 0) != GROUP_MAGIC {
+        if read_u32(head, 0) != GROUP_MAGIC {
             return None;
         }
 
-        let length = number32(head, 16) as usize;
+        let length = read_u32(head, 16) as usize;
         let end = GROUP_HEAD_BYTES.checked_add(length)?;
         let payload = bytes.get(GROUP_HEAD_BYTES..end)?;
-        if checksum(salt, &bytes[8..end]) != number32(head, 4) && !scp_mutant::on("torn-group-believed") {
+        if checksum(salt, &bytes[8..end]) != read_u32(head, 4) && !scp_mutant::on("torn-group-believed") {
             return None;
         }
 
         let size = end.next_multiple_of(ALIGN);
-        Some(Self { number: number64(head, 8), size, records: number32(head, 20), payload })
+        Some(Self { number: read_u64(head, 8), size, records: read_u32(head, 20), payload })
     }
 
     /// The group's records; `None` if the checksum matches but the bytes are not valid records.
@@ -261,19 +261,19 @@ pub(crate) fn encode_seal(salt: u64, number: u64) -> [u8; SEAL_BYTES] {
 /// Parses the seal at the start of `bytes`, and returns the number of the last group that it marks as synced.
 pub(crate) fn parse_seal(salt: u64, bytes: &[u8]) -> Option<u64> {
     let seal = bytes.get(..SEAL_BYTES)?;
-    let holds = number32(seal, 0) == SEAL_MAGIC && checksum(salt, &seal[8..]) == number32(seal, 4);
-    holds.then(|| number64(seal, 8))
+    let holds = read_u32(seal, 0) == SEAL_MAGIC && checksum(salt, &seal[8..]) == read_u32(seal, 4);
+    holds.then(|| read_u64(seal, 8))
 }
 
 fn checksum(salt: u64, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&salt.to_le_bytes()), bytes)
 }
 
-fn number32(bytes: &[u8], at: usize) -> u32 {
+fn read_u32(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(*bytes[at..].first_chunk().expect("the caller checked the length"))
 }
 
-fn number64(bytes: &[u8], at: usize) -> u64 {
+fn read_u64(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(*bytes[at..].first_chunk().expect("the caller checked the length"))
 }
 

@@ -76,17 +76,17 @@ impl Spares {
         if let Some(making) = &self.making {
             return match making.try_recv() {
                 Err(mpsc::TryRecvError::Empty) => Ok(()),
-                answer => self.put(answer.unwrap_or_else(|_| Err(thread_ended()))),
+                answer => self.finish_making(answer.unwrap_or_else(|_| Err(thread_ended()))),
             };
         }
 
         if self.ready.is_empty() {
             let disk = self.disk.clone();
             let segment_bytes = self.segment_bytes;
-            let (put, get) = mpsc::sync_channel(1);
+            let (sender, receiver) = mpsc::sync_channel(1);
             let work = move || {
                 // If there is no receiver, the writer has ended and does not need the spare.
-                let _ = put.send(make(&*disk, segment_bytes));
+                let _ = sender.send(make(&*disk, segment_bytes));
                 made();
             };
 
@@ -94,7 +94,7 @@ impl Spares {
                 .name("raft-spare".into())
                 .spawn(work)
                 .map_err(|error| DiskError::Failed(format!("no thread for a new segment: {error}")))?;
-            self.making = Some(get);
+            self.making = Some(receiver);
         }
 
         Ok(())
@@ -102,16 +102,12 @@ impl Spares {
 
     /// Waits for the thread that is creating a spare.
     pub(super) fn settle(&mut self) -> Result<(), DiskError> {
-        match &self.making {
-            Some(making) => {
-                let made = making.recv().unwrap_or_else(|_| Err(thread_ended()));
-                self.put(made)
-            }
-            None => Ok(()),
-        }
+        let Some(making) = &self.making else { return Ok(()) };
+        let made = making.recv().unwrap_or_else(|_| Err(thread_ended()));
+        self.finish_making(made)
     }
 
-    fn put(&mut self, made: Made) -> Result<(), DiskError> {
+    fn finish_making(&mut self, made: Made) -> Result<(), DiskError> {
         self.making = None;
         self.ready.push(made?);
         Ok(())
@@ -123,14 +119,14 @@ impl Spares {
         let file = self.disk.open(name)?;
         let is_free = |spare: &String| self.ready.iter().all(|ready| ready.name != *spare);
         let free = (1..=OLD_MAX).map(|number| format!("{SPARE}-{number}")).find(is_free);
-        match free {
-            Some(spare) if file.size()? == self.segment_bytes => {
-                self.disk.rename(name, &spare)?;
-                self.ready.push(Spare { name: spare, file });
-                Ok(())
-            }
-            _ => self.disk.remove(name),
+        let Some(spare) = free else { return self.disk.remove(name) };
+        if file.size()? != self.segment_bytes {
+            return self.disk.remove(name);
         }
+
+        self.disk.rename(name, &spare)?;
+        self.ready.push(Spare { name: spare, file });
+        Ok(())
     }
 }
 

@@ -85,7 +85,9 @@ impl Log {
             committed: recovered.base.committed.map(LogId::from),
             ..Memory::default()
         };
-        recovered.entries.into_iter().for_each(|entry| memory.push(entry.into()));
+        for entry in recovered.entries {
+            memory.push(entry.into());
+        }
 
         let delays = Delays::default();
         let jobs = spawn(writer, place, space_out, delays.clone())
@@ -111,10 +113,7 @@ impl Log {
     /// Stops the writer after all queued jobs. Returns the number of the first group (batch of records) that
     /// is not known to be synced.
     pub(crate) async fn close(&self) -> Option<u64> {
-        let committed = {
-            let mut memory = self.lock();
-            if std::mem::take(&mut memory.committed_is_new) { memory.committed } else { None }
-        };
+        let committed = self.lock().take_new_committed();
         if let Some(at) = committed {
             let _ = self.write(vec![Record::Committed(at.into())]).await;
         }
@@ -201,7 +200,8 @@ impl Log {
         let memory = self.lock();
         let limit = memory.end_of(covered)?.checked_sub(keep)?;
         let kept_from = memory.entries.partition_point(|held| held.end <= limit);
-        Some(memory.entries.get(kept_from.checked_sub(1)?)?.entry.log_id.index.min(covered))
+        let last_purged = memory.entries.get(kept_from.checked_sub(1)?)?;
+        Some(last_purged.entry.log_id.index.min(covered))
     }
 
     fn lock(&self) -> MutexGuard<'_, Memory> {
@@ -231,9 +231,9 @@ impl Log {
             Bound::Unbounded => u64::MAX,
         };
 
-        let there = memory.entries.len().saturating_sub(skip);
-        let mut entries =
-            Vec::with_capacity(usize::try_from(entries_max).map_or(there, |max| there.min(max)));
+        let available = memory.entries.len().saturating_sub(skip);
+        let capacity = usize::try_from(entries_max).map_or(available, |max| available.min(max));
+        let mut entries = Vec::with_capacity(capacity);
         let mut bytes = 0;
         for held in memory.entries.iter().skip(skip) {
             if !range.contains(&held.entry.log_id.index) {
@@ -270,6 +270,12 @@ impl Memory {
 
     fn last(&self) -> Option<LogId> {
         self.entries.back().map(|held| held.entry.log_id).or(self.purged)
+    }
+
+    /// Returns the committed position if it has yet to be written, which the caller must then do.
+    fn take_new_committed(&mut self) -> Option<LogId> {
+        let is_new = std::mem::take(&mut self.committed_is_new);
+        if is_new { self.committed } else { None }
     }
 
     fn push(&mut self, entry: Entry) {
@@ -351,8 +357,8 @@ impl RaftLogStorage<Types> for Log {
         let mut records = Vec::with_capacity(1 + entries.size_hint().0);
         {
             let mut memory = self.lock();
-            if std::mem::take(&mut memory.committed_is_new) {
-                records.extend(memory.committed.map(|at| Record::Committed(at.into())));
+            if let Some(at) = memory.take_new_committed() {
+                records.push(Record::Committed(at.into()));
             }
 
             for entry in entries {

@@ -131,9 +131,11 @@ impl Writer {
             let before = group.mark();
             group.push(record);
 
+            // If the record does not fit, write the records before it, and then move it to a new segment.
             if !self.fits(&group) {
                 let next = group.split_last(before);
-                self.write_group(std::mem::replace(&mut group, next))?;
+                self.write_group(group)?;
+                group = next;
             }
             if !self.fits(&group) {
                 self.roll()?;

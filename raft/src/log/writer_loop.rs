@@ -79,7 +79,7 @@ pub(crate) fn spawn(
             std::thread::Builder::new().name("raft-log".into()).spawn(move || {
                 log.finish_start();
                 while let Some(first) = queue.blocking_recv() {
-                    if log.turn(first, &mut queue, Instant::now()).is_break() {
+                    if log.write_batch(first, &mut queue, Instant::now()).is_break() {
                         break;
                     }
                 }
@@ -92,7 +92,7 @@ pub(crate) fn spawn(
                 while let Some(first) = queue.recv().await {
                     let started_at = Instant::now();
                     gate().await;
-                    if log.turn(first, &mut queue, started_at).is_break() {
+                    if log.write_batch(first, &mut queue, started_at).is_break() {
                         break;
                     }
                 }
@@ -122,7 +122,7 @@ impl WriterLoop {
     }
 
     /// Writes the first job and all jobs queued behind it as one batch.
-    fn turn(
+    fn write_batch(
         &mut self,
         first: Job,
         queue: &mut mpsc::Receiver<Job>,
@@ -173,6 +173,7 @@ impl WriterLoop {
             self.replenish();
         } else {
             let reserve = self.writer.reserve();
+            // Update the reserve without waking the watchers.
             self.space.send_if_modified(|space| {
                 space.reserve = reserve;
                 false
@@ -201,9 +202,9 @@ impl WriterLoop {
     /// position is then unknown.
     fn keep_failure(
         &mut self,
-        act: impl FnOnce(&mut Writer) -> Result<(), DiskError>,
+        write: impl FnOnce(&mut Writer) -> Result<(), DiskError>,
     ) -> Result<(), DiskError> {
-        let result = act(&mut self.writer);
+        let result = write(&mut self.writer);
         if let Err(error) = &result {
             tracing::error!(%error, "the Raft log cannot be written");
             self.space.send_modify(|space| space.failed = Some(error.clone()));

@@ -248,7 +248,9 @@ fn survivors(data: &Data, loss: Loss, rng: &mut StdRng) -> Pages {
         Loss::All => data.durable.clone(),
         Loss::Torn(_) => {
             let mut pages = data.durable.clone();
-            data.pending.iter().for_each(|(offset, written)| written.tear(&mut pages, *offset, rng));
+            for (offset, written) in &data.pending {
+                written.tear(&mut pages, *offset, rng);
+            }
             pages
         }
     }
@@ -268,7 +270,7 @@ impl State {
         self.alive()
     }
 
-    fn renamed(&mut self) -> Result<(), DiskError> {
+    fn record_name_change(&mut self) -> Result<(), DiskError> {
         self.pending_names.push(self.names.clone());
         self.count()
     }
@@ -295,7 +297,7 @@ impl Disk for MemDisk {
         let data = Data { live: Pages::zeroed(size), durable: Pages::default(), pending };
         let data = Arc::new(Mutex::new(data));
         state.names.insert(name.into(), data.clone());
-        state.renamed()?;
+        state.record_name_change()?;
         drop(state);
         Ok(Arc::new(MemFile { disk: self.clone(), data }))
     }
@@ -313,7 +315,7 @@ impl Disk for MemDisk {
         state.alive()?;
         let data = state.names.remove(from).ok_or_else(|| DiskError::NotFound(from.into()))?;
         state.names.insert(to.into(), data);
-        state.renamed()
+        state.record_name_change()
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
@@ -322,7 +324,7 @@ impl Disk for MemDisk {
         if state.names.remove(name).is_none() {
             return Ok(());
         }
-        state.renamed()
+        state.record_name_change()
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {

@@ -38,7 +38,7 @@ async fn read_reply(from: &mut (impl AsyncRead + Unpin)) -> io::Result<OptionRep
     Ok(OptionReply { kind, data })
 }
 
-fn length_prefixed(text: &str) -> io::Result<Vec<u8>> {
+pub(super) fn length_prefixed(text: &str) -> io::Result<Vec<u8>> {
     let length = u32::try_from(text.len()).map_err(io::Error::other)?.to_be_bytes();
     Ok([&length[..], text.as_bytes()].concat())
 }

@@ -6,7 +6,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::{
     HANDSHAKE_FLAGS, OPTION_BYTES_MAX, OPTION_MAGIC, OPTION_REPLY_MAGIC, REQUEST_BYTES_MAX, SERVER_MAGIC,
-    invalid, option,
+    client::length_prefixed, invalid, option,
 };
 
 /// Export flags: has flags; can flush, trim and write zeros.
@@ -60,9 +60,7 @@ pub async fn greet(
                 return Ok(true);
             }
             option::GO | option::INFO => {
-                // The name follows its length, which has four bytes.
-                let is_known = data.get(4..).is_some_and(|name| name.starts_with(export.as_bytes()));
-                if !is_known {
+                if !data.starts_with(&length_prefixed(export)?) {
                     reply(stream, asked, option::UNKNOWN, b"there is no such export").await?;
                     continue;
                 }
@@ -106,4 +104,20 @@ pub(super) async fn reply(
     stream.write_u32(u32::try_from(data.len()).map_err(io::Error::other)?).await?;
     stream.write_all(data).await?;
     stream.flush().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::nbd::client;
+
+    #[tokio::test]
+    async fn only_the_whole_name_selects_the_export() {
+        let (mut near, mut far) = tokio::io::duplex(4096);
+        let server = tokio::spawn(async move { greet(&mut far, "disk", 512).await });
+
+        assert!(client::open(&mut near, "disk2").await.is_err());
+        assert_eq!(client::go(&mut near, "disk").await.ok(), Some(512));
+        assert!(matches!(server.await, Ok(Ok(true))));
+    }
 }

@@ -57,7 +57,7 @@ pub enum TokenError {
     Prefix,
     #[error("{0:?} cannot stand in a join token, which has the letters A to Z and the digits 2 to 7")]
     Character(char),
-    #[error("a join token has {TEXT_CHARACTERS} characters behind SCP-, this one has {0}: copy all of it")]
+    #[error("a join token has {TEXT_CHARACTERS} characters behind SCP-, this one has {0}: copy it again")]
     Length(usize),
     #[error("the join token was mistyped: its checksum does not match; copy it again")]
     Mistyped,
@@ -119,9 +119,7 @@ impl FromStr for JoinToken {
             if !matches!(upper, 'A'..='Z' | '2'..='7') {
                 return Err(TokenError::Character(c));
             }
-            if characters.len() <= TEXT_CHARACTERS {
-                characters.push(upper);
-            }
+            characters.push(upper);
         }
 
         if characters.len() != TEXT_CHARACTERS {
@@ -250,5 +248,6 @@ mod tests {
         assert!("hunter2".parse::<JoinToken>().expect_err("no token").to_string().contains("scpctl token"));
         assert_eq!("SCP-AB0".parse::<JoinToken>(), Err(TokenError::Character('0')));
         assert_eq!("SCP-ABC".parse::<JoinToken>(), Err(TokenError::Length(3)));
+        assert_eq!(format!("SCP-{}", "A".repeat(300)).parse::<JoinToken>(), Err(TokenError::Length(300)));
     }
 }

@@ -82,9 +82,10 @@ impl Fault {
     }
 
     fn status(&self, service: Service) -> StatusCode {
-        let status = match (self.is(Code::QuotaExceeded), service) {
-            (true, Service::Compute | Service::LoadBalancer) => 403,
-            (true, Service::Image | Service::Volume | Service::Database) => 413,
+        let is_over_quota = self.is(Code::QuotaExceeded);
+        let status = match service {
+            Service::Compute | Service::LoadBalancer if is_over_quota => 403,
+            Service::Image | Service::Volume | Service::Database if is_over_quota => 413,
             _ => self.status,
         };
         StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)

@@ -120,17 +120,12 @@ impl Translation for OpenStack {
 
     async fn finish(&self, path: &str, mut response: Response, id: &str) -> Response {
         let service = Service::of(path).expect("the path is one of a service");
-        let extensions = response.extensions_mut();
-        let fault =
-            match extensions.remove::<Fault>().or_else(|| extensions.remove::<Problem>().map(Fault::from)) {
-                None if response.status().as_u16() >= 400 => Some(foreign(&mut response).await.into()),
-                fault => fault,
-            };
-
-        if let Some(fault) = fault {
+        if let Some(fault) = take_fault(&mut response).await {
             let allowed = response.headers_mut().remove(header::ALLOW);
             response = fault.rendered(service);
-            response.headers_mut().extend(allowed.map(|methods| (header::ALLOW, methods)));
+            if let Some(methods) = allowed {
+                response.headers_mut().insert(header::ALLOW, methods);
+            }
         }
 
         let value =
@@ -146,6 +141,20 @@ impl Translation for OpenStack {
         let steps: Steps = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
         Ok(steps.execute(run, v1, work.project.unwrap_or_default()).await?)
     }
+}
+
+/// Takes the error out of a response, whether a handler, a route of `/v1` or a library produced it.
+async fn take_fault(response: &mut Response) -> Option<Fault> {
+    if let Some(fault) = response.extensions_mut().remove::<Fault>() {
+        return Some(fault);
+    }
+    if let Some(problem) = response.extensions_mut().remove::<Problem>() {
+        return Some(problem.into());
+    }
+    if response.status().as_u16() < 400 {
+        return None;
+    }
+    Some(foreign(response).await.into())
 }
 
 fn reply(status: StatusCode, body: &impl Serialize) -> Reply {

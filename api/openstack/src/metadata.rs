@@ -18,7 +18,7 @@ pub(super) type Metadata = BTreeMap<String, String>;
 type Owner = fn(&Os, &str) -> Result<Subject>;
 
 pub(super) fn routes(collection: &str, owner: Owner) -> Router<Cloud> {
-    let all = get(move |os: Os, Id(id): Id| async move { shown(&os, owner(&os, &id)?) })
+    let all_items = get(move |os: Os, Id(id): Id| async move { show(&os, owner(&os, &id)?) })
         .put(move |os: Os, id: Id, body: Envelope| {
             set(os, owner, id, body, AnnotationChange::replace_metadata)
         })
@@ -26,27 +26,28 @@ pub(super) fn routes(collection: &str, owner: Owner) -> Router<Cloud> {
             set(os, owner, id, body, AnnotationChange::merge_metadata)
         });
 
-    let one = get(move |os: Os, Ids(id, key): Ids| async move { item(&os, owner(&os, &id)?, &key) })
-        .put(move |os: Os, ids: Ids, body: Envelope| set_item(os, owner, ids, body))
-        .delete(move |os: Os, ids: Ids| delete_item(os, owner, ids));
+    let one_item =
+        get(move |os: Os, Ids(id, key): Ids| async move { show_item(&os, owner(&os, &id)?, &key) })
+            .put(move |os: Os, ids: Ids, body: Envelope| set_item(os, owner, ids, body))
+            .delete(move |os: Os, ids: Ids| delete_item(os, owner, ids));
     Router::new()
-        .route(&format!("/{collection}/{{id}}/metadata"), all)
-        .route(&format!("/{collection}/{{id}}/metadata/{{item}}"), one)
+        .route(&format!("/{collection}/{{id}}/metadata"), all_items)
+        .route(&format!("/{collection}/{{id}}/metadata/{{item}}"), one_item)
 }
 
 pub(super) fn check(metadata: &Metadata) -> Result<()> {
     input::check_metadata(metadata)?;
-    match metadata.len() > ITEMS_MAX {
-        true => Err(Fault::forbidden(format!("Quota exceeded for metadata items: at most {ITEMS_MAX}."))),
-        false => Ok(()),
+    if metadata.len() > ITEMS_MAX {
+        return Err(Fault::forbidden(format!("Quota exceeded for metadata items: at most {ITEMS_MAX}.")));
     }
+    Ok(())
 }
 
-fn shown(os: &Os, subject: Subject) -> Reply {
+fn show(os: &Os, subject: Subject) -> Reply {
     ok(&json!({ "metadata": os.state.annotations(subject).metadata }))
 }
 
-fn item(os: &Os, subject: Subject, key: &str) -> Reply {
+fn show_item(os: &Os, subject: Subject, key: &str) -> Reply {
     let value = os.state.annotations(subject).metadata.get(key);
     ok(&json!({ "meta": { key: value.ok_or_else(|| Fault::not_found("Metadata item", key))? } }))
 }
@@ -74,7 +75,7 @@ async fn set(
     let metadata = body.open::<Metadata>("metadata")?;
     check(&metadata)?;
     store(&mut os, subject, change(AnnotationChange::default(), metadata)).await?;
-    shown(&os, subject)
+    show(&os, subject)
 }
 
 async fn set_item(mut os: Os, owner: Owner, Ids(id, key): Ids, body: Envelope) -> Reply {
@@ -86,12 +87,12 @@ async fn set_item(mut os: Os, owner: Owner, Ids(id, key): Ids, body: Envelope) -
 
     check(&metadata)?;
     store(&mut os, subject, AnnotationChange::default().merge_metadata(metadata)).await?;
-    item(&os, subject, &key)
+    show_item(&os, subject, &key)
 }
 
 async fn delete_item(mut os: Os, owner: Owner, Ids(id, key): Ids) -> Reply {
     let subject = owner(&os, &id)?;
-    item(&os, subject, &key)?;
+    show_item(&os, subject, &key)?;
     store(&mut os, subject, AnnotationChange::default().remove_metadata(&key)).await?;
     empty(if os.service == Service::Volume { StatusCode::OK } else { StatusCode::NO_CONTENT })
 }

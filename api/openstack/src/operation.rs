@@ -108,8 +108,11 @@ impl Steps {
                 // show its error.
                 let os = &mut os.publishing();
                 copying.fill(os, run).await?;
-                let Self::Backup(_, kept) = self else { return Ok(()) };
-                compute::rotate_backups(os, ImageId(self.id()), *kept).await
+
+                if let Self::Backup(_, kept) = self {
+                    compute::rotate_backups(os, ImageId(self.id()), *kept).await?;
+                }
+                Ok(())
             }
         }
     }

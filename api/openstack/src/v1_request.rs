@@ -81,7 +81,9 @@ struct Created {
 
 impl Os {
     fn step_with(&self, annotations: Option<AnnotationChange>) -> Result<Call> {
-        annotations.as_ref().map_or(Ok(()), input::check_annotations)?;
+        if let Some(annotations) = &annotations {
+            input::check_annotations(annotations)?;
+        }
         let mut call = self.step();
         call.annotations = annotations.map(Box::new);
         Ok(call)

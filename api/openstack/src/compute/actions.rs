@@ -30,24 +30,24 @@ use crate::{Envelope, Fault, Id, Os, Reply, Result, V1, accepted, empty, image, 
 
 const AT_REST: [&str; 4] = ["ACTIVE", "SHUTOFF", "PAUSED", "ERROR"];
 
-fn control(vm: VmId, action: impl Into<v1::VmAction>) -> V1 {
+fn action_request(vm: VmId, action: impl Into<v1::VmAction>) -> V1 {
     V1::post(format!("/v1/vms/{vm}/actions"), &action.into())
 }
 
 /// Maps a Nova action without arguments to its `/v1` request and the server statuses in which it is allowed.
 /// An empty list allows every status.
-fn plain(vm: VmId, action: &str) -> Option<(V1, &'static [&'static str])> {
+fn action_without_arguments(vm: VmId, action: &str) -> Option<(V1, &'static [&'static str])> {
     let route = |verb: &str| V1::post(format!("/v1/vms/{vm}/{verb}"), &());
     Some(match action {
         "os-start" => (route("start"), &["SHUTOFF"]),
         "os-stop" => (route("stop"), &["ACTIVE", "ERROR"]),
-        "pause" => (control(vm, VmActionKind::Pause), &["ACTIVE"]),
-        "unpause" => (control(vm, VmActionKind::Unpause), &["PAUSED"]),
-        "confirmResize" => (control(vm, VmActionKind::ConfirmResize), &["VERIFY_RESIZE"]),
-        "lock" => (control(vm, VmActionKind::Lock), &[]),
-        "unlock" => (control(vm, VmActionKind::Unlock), &[]),
+        "pause" => (action_request(vm, VmActionKind::Pause), &["ACTIVE"]),
+        "unpause" => (action_request(vm, VmActionKind::Unpause), &["PAUSED"]),
+        "confirmResize" => (action_request(vm, VmActionKind::ConfirmResize), &["VERIFY_RESIZE"]),
+        "lock" => (action_request(vm, VmActionKind::Lock), &[]),
+        "unlock" => (action_request(vm, VmActionKind::Unlock), &[]),
         // A resize can also be reverted while the VM waits for a node with capacity for its new size.
-        "revertResize" => (control(vm, VmActionKind::RevertResize), &[]),
+        "revertResize" => (action_request(vm, VmActionKind::RevertResize), &[]),
         "forceDelete" => (V1::delete(format!("/v1/vms/{vm}?purge=true")), &[]),
         _ => return None,
     })
@@ -58,7 +58,7 @@ pub(super) async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     os.may(Action::VmManage, Scope::Project(vm.spec.project))?;
 
     let (action, arguments) = body.single()?;
-    if let Some((request, statuses)) = plain(vm.id, &action) {
+    if let Some((request, statuses)) = action_without_arguments(vm.id, &action) {
         if arguments.as_object().is_some_and(|fields| !fields.is_empty()) {
             return Err(Fault::bad_request(format!("The action {action} takes no arguments.")));
         }
@@ -109,7 +109,7 @@ async fn reboot(os: &mut Os, vm: &Vm, body: Reboot) -> Result<()> {
             if !matches!(status.status, "REBOOT" | "HARD_REBOOT") {
                 status.allows("reboot", &AT_REST)?;
             }
-            control(vm.id, VmActionKind::HardReboot)
+            action_request(vm.id, VmActionKind::HardReboot)
         }
         _ => return Err(Fault::bad_request("Invalid input for reboot.type: use HARD or SOFT.")),
     };
@@ -156,7 +156,7 @@ async fn resize(os: &mut Os, vm: &Vm, mut arguments: Value) -> Result<()> {
     images::is_not_being_saved(os, vm, "resize")?;
 
     let action = v1::VmAction { flavor: Some(flavor.id.to_string()), ..VmActionKind::Resize.into() };
-    os.run(control(vm.id, action)).await?;
+    os.run(action_request(vm.id, action)).await?;
     described.set_up(os, vm.id).await
 }
 

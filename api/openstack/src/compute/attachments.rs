@@ -35,9 +35,8 @@ pub(super) async fn list(os: Os, Id(id): Id, mut query: Query) -> Reply {
     let limit = query.number("limit")?.unwrap_or(u64::MAX);
     query.finish()?;
     let volumes = view::attached_volumes(&os.state, vm).skip(offset as usize).take(limit as usize);
-    ok(
-        &json!({ "volumeAttachments": volumes.map(|volume| view(&os.state, vm.id, volume)).collect::<Vec<_>>() }),
-    )
+    let views: Vec<_> = volumes.map(|volume| view(&os.state, vm.id, volume)).collect();
+    ok(&json!({ "volumeAttachments": views }))
 }
 
 pub(super) async fn show(os: Os, Ids(id, volume): Ids) -> Reply {
@@ -60,14 +59,14 @@ fn set_vm(os: &Os, volume: &Resource, vm: &str) -> V1 {
     request.if_match(os.state.tag(Subject::Resource(volume.key())))
 }
 
-fn managed<'a>(os: &'a Os, id: &str) -> Result<&'a Vm> {
+fn find_managed_vm<'a>(os: &'a Os, id: &str) -> Result<&'a Vm> {
     let vm = os.vm(id)?;
     os.may(Action::VmManage, Scope::Project(vm.spec.project))?;
     Ok(vm)
 }
 
 pub(super) async fn attach(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
-    let vm = managed(&os, &id)?;
+    let vm = find_managed_vm(&os, &id)?;
     let body: NewAttachment = body.open("volumeAttachment")?;
     if body.device.as_deref().is_some_and(|name| !name.is_empty() && !name.starts_with("/dev/")) {
         return Err(Fault::bad_request("Invalid input for device: it is a path such as /dev/vdc."));
@@ -80,16 +79,18 @@ pub(super) async fn attach(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let vm = vm.id;
     let request = |os: &Os| {
         let (resource, spec) = volume::find(os, &body.volume)?;
-        is_available(os, resource, spec).map(|()| set_vm(os, resource, &vm.to_string()))
+        is_available(os, resource, spec)?;
+        Ok(set_vm(os, resource, &vm.to_string()))
     };
     os.change(request).await?;
     ok(&json!({ "volumeAttachment": view(&os.state, vm, volume) }))
 }
 
 pub(super) async fn detach(mut os: Os, Ids(id, volume): Ids) -> Reply {
-    let vm = managed(&os, &id)?.id;
+    let vm = find_managed_vm(&os, &id)?.id;
     let request = |os: &Os| {
-        if Some(find(os, os.vm(&id)?, &volume)?) == os.state.root_of(vm) {
+        let attached = find(os, os.vm(&id)?, &volume)?;
+        if Some(attached) == os.state.root_of(vm) {
             return Err(Fault::bad_request("Cannot detach a root device volume."));
         }
         let (resource, _) = volume::find(os, &volume)?;

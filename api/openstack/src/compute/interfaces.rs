@@ -34,13 +34,14 @@ fn networks(os: &Os, project: ProjectId) -> impl Iterator<Item = &Resource> {
 /// Returns the project's only network, for a port request that names none, and fails if there are several.
 /// `None` means that the project has no network yet, so the network `default` will be created.
 pub(super) fn only_network(os: &Os, project: ProjectId) -> Result<Option<ResourceId>> {
-    let mut all = networks(os, project);
-    match (all.next(), all.next()) {
-        (first, None) => Ok(first.map(|network| network.id)),
-        (_, Some(_)) => {
-            Err(Fault::conflict("Multiple possible networks found, use a Network ID to be more specific."))
-        }
+    let mut candidates = networks(os, project);
+    let first = candidates.next();
+    if candidates.next().is_some() {
+        return Err(Fault::conflict(
+            "Multiple possible networks found, use a Network ID to be more specific.",
+        ));
     }
+    Ok(first.map(|network| network.id))
 }
 
 /// Whether ports in this network get the default security group when the request names none.
@@ -105,7 +106,7 @@ struct FixedIp {
 }
 
 /// Looks up a server, and checks that the caller's permissions and the server's status allow a change to its ports.
-fn changeable(os: &Os, id: &str, action: &str) -> Result<(VmId, ProjectId)> {
+fn find_changeable_vm(os: &Os, id: &str, action: &str) -> Result<(VmId, ProjectId)> {
     let vm = os.vm(id)?;
     os.may(Action::VmManage, Scope::Project(vm.spec.project))?;
     os.may(Action::ResourceManage, Scope::Project(vm.spec.project))?;
@@ -142,7 +143,7 @@ async fn new_port(os: &mut Os, project: ProjectId, body: NewInterface) -> Result
 }
 
 pub(super) async fn attach(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
-    let (vm, project) = changeable(&os, &id, "attach_interface")?;
+    let (vm, project) = find_changeable_vm(&os, &id, "attach_interface")?;
     let (port, port_id) = new_port(&mut os, project, body.open("interfaceAttachment")?).await?;
     os.commit(vm_control::command(vm, VmAction::AddPort(port)), None).await?;
     super::wait_for_guest(&mut os, vm).await?;
@@ -152,7 +153,7 @@ pub(super) async fn attach(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
 pub(super) async fn detach(mut os: Os, Ids(id, port): Ids) -> Reply {
     let (port, _) = find(&os, &id, &port)?;
     let port = port.id;
-    let (vm, _) = changeable(&os, &id, "detach_interface")?;
+    let (vm, _) = find_changeable_vm(&os, &id, "detach_interface")?;
     os.commit(vm_control::command(vm, VmAction::RemovePort(port)), None).await?;
     super::wait_for_guest(&mut os, vm).await?;
     empty(StatusCode::ACCEPTED)
@@ -180,6 +181,7 @@ pub(super) async fn add_address(os: &mut Os, vm: &Vm, body: NewAddress) -> Resul
         found.ok_or_else(|| Fault::bad_request("The instance has no port in this network."))?;
     let subnet = os.state.subnets_by_id(port.network).next().map(|(id, _)| id.to_string());
     let subnet = subnet.ok_or_else(|| Fault::bad_request("The network has no subnet."))?;
+
     let id = resource.id.to_string();
     let mut addresses = fixed_ips(&os.state, port);
     addresses.push(json!({ "subnet_id": subnet }));

@@ -32,37 +32,49 @@ impl Status {
 
         let is_unreachable =
             vm.node().and_then(|node| state.nodes.get(&node)).is_some_and(|node| !node.is_up());
-        if phase != VmPhase::Deleting
-            && !is_unreachable
-            && let Some(task) = control.task
-        {
+
+        // Several of these conditions can hold at once. The first one decides.
+        if phase == VmPhase::Deleting {
+            // Keep reporting `SHUTOFF` or `ACTIVE` during deletion, because Terraform expects one of them
+            // until the server is gone.
+            let status = if is_stopped { SHUTOFF } else { ACTIVE };
+            return status.during("deleting");
+        }
+        if !is_unreachable && let Some(task) = control.task {
             return Self::of_task(task);
+        }
+        if is_unreachable && !is_stopped {
+            return settled("UNKNOWN", "active");
+        }
+        if phase == VmPhase::Crashed && !is_stopped {
+            return settled("ERROR", "error");
+        }
+        if control.migration.as_ref().is_some_and(|migration| migration.is_in_progress()) {
+            let vm_state = if control.is_paused { "paused" } else { "active" };
+            return settled("MIGRATING", vm_state).during("migrating");
+        }
+        if control.resize.is_some() {
+            return settled("VERIFY_RESIZE", "resized");
+        }
+        if is_stopped {
+            let is_still_up = matches!(phase, VmPhase::Running | VmPhase::Stopping);
+            return if is_still_up { ACTIVE.during("powering-off") } else { SHUTOFF };
         }
 
         match phase {
-            // Keep reporting `SHUTOFF` or `ACTIVE` during deletion, because Terraform expects one of them
-            // until the server is gone.
-            VmPhase::Deleting => (if is_stopped { SHUTOFF } else { ACTIVE }).during("deleting"),
-            _ if is_unreachable && !is_stopped => settled("UNKNOWN", "active"),
-            VmPhase::Crashed if !is_stopped => settled("ERROR", "error"),
-            _ if control.migration.as_ref().is_some_and(|migration| migration.is_in_progress()) => {
-                settled("MIGRATING", if control.is_paused { "paused" } else { "active" }).during("migrating")
-            }
-            _ if control.resize.is_some() => settled("VERIFY_RESIZE", "resized"),
-            VmPhase::Running | VmPhase::Stopping if is_stopped => ACTIVE.during("powering-off"),
-            _ if is_stopped => SHUTOFF,
             VmPhase::Running if control.is_paused && is_executed => settled("PAUSED", "paused"),
             VmPhase::Running if control.is_paused => ACTIVE.during("pausing"),
             VmPhase::Running => ACTIVE,
             VmPhase::Pending if control.launched_at.is_none() => BUILD.during("scheduling"),
             VmPhase::Bound | VmPhase::Starting if control.launched_at.is_none() => BUILD.during("spawning"),
-            // The VM was just started, or is failing over.
+            // The VM was just started, or is failing over. `Crashed` and `Deleting` were handled above.
             VmPhase::Pending
             | VmPhase::Bound
             | VmPhase::Starting
             | VmPhase::Stopping
             | VmPhase::Stopped
-            | VmPhase::Crashed => SHUTOFF.during("powering-on"),
+            | VmPhase::Crashed
+            | VmPhase::Deleting => SHUTOFF.during("powering-on"),
         }
     }
 
@@ -82,15 +94,24 @@ impl Status {
     }
 
     pub(super) fn power_state(self, vm: &Vm) -> u8 {
-        match (self.status, vm.status.phase) {
-            ("BUILD" | "UNKNOWN", _) => 0,
-            ("PAUSED", _) => 3,
-            (_, VmPhase::Running | VmPhase::Stopping) => 1,
-            (_, VmPhase::Crashed) => 6,
-            (
-                _,
-                VmPhase::Pending | VmPhase::Bound | VmPhase::Starting | VmPhase::Stopped | VmPhase::Deleting,
-            ) => 4,
+        const NO_STATE: u8 = 0;
+        const RUNNING: u8 = 1;
+        const PAUSED: u8 = 3;
+        const SHUTDOWN: u8 = 4;
+        const CRASHED: u8 = 6;
+
+        match self.status {
+            "BUILD" | "UNKNOWN" => NO_STATE,
+            "PAUSED" => PAUSED,
+            _ => match vm.status.phase {
+                VmPhase::Running | VmPhase::Stopping => RUNNING,
+                VmPhase::Crashed => CRASHED,
+                VmPhase::Pending
+                | VmPhase::Bound
+                | VmPhase::Starting
+                | VmPhase::Stopped
+                | VmPhase::Deleting => SHUTDOWN,
+            },
         }
     }
 

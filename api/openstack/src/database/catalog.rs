@@ -44,6 +44,8 @@ pub(super) fn flavor_of(os: &Os, resource: &Resource, database: &Database) -> St
         .flavors
         .values()
         .filter(|flavor| (flavor.resources.vcpus, flavor.resources.memory_mib) == size);
+
+    // `false` sorts first, so the flavor that was requested wins among those of this size.
     let flavor = fitting.min_by_key(|flavor| requested != Some(flavor.id.to_string().as_str()));
     flavor.map(|flavor| flavors::id_of(&os.state, flavor)).unwrap_or_default()
 }
@@ -77,6 +79,7 @@ pub(super) fn datastore_name(engine: Engine) -> &'static str {
     }
 }
 
+/// The id of a datastore's version. With an empty `version`, it is the id of the datastore itself.
 fn id_of(engine: Engine, version: &str) -> String {
     derived(Uuid::nil(), &[engine.word().as_bytes(), version.as_bytes()]).to_string()
 }
@@ -152,13 +155,8 @@ fn datastore_view(os: &Os, engine: Engine) -> Value {
 
 async fn list_datastores(os: Os, query: Query) -> Reply {
     let installed = Engine::ALL.into_iter().filter(|engine| servers_with(&os, *engine) > 0);
-    reply_with_list(
-        &os,
-        "datastores",
-        "id",
-        query,
-        installed.map(|engine| datastore_view(&os, engine)).collect(),
-    )
+    let views = installed.map(|engine| datastore_view(&os, engine)).collect();
+    reply_with_list(&os, "datastores", "id", query, views)
 }
 
 async fn show_datastore(os: Os, Id(id): Id) -> Reply {

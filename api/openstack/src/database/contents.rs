@@ -60,7 +60,7 @@ fn has_database(database: &Database, name: &str) -> bool {
     database.schemas.iter().any(|schema| schema.as_str() == name)
 }
 
-fn user<'a>(database: &'a Database, text: &str) -> Result<&'a Name> {
+fn find_user<'a>(database: &'a Database, text: &str) -> Result<&'a Name> {
     // Decode the remaining `%2e`, because python-troveclient percent-encodes the name twice.
     let text = text.replace("%2e", ".");
     let name = text.strip_suffix("@%").unwrap_or(&text);
@@ -76,24 +76,21 @@ pub(super) fn with_databases(os: &Os, mut database: Database, new: &[NewDatabase
             )));
         }
 
-        database = changed(
-            os,
-            &database,
-            &v1::DatabaseChange { database: Some(name.clone()), ..Default::default() },
-        )?;
+        let change = v1::DatabaseChange { database: Some(name.clone()), ..Default::default() };
+        database = changed(os, &database, &change)?;
     }
     Ok(database)
 }
 
 pub(super) fn with_users(os: &Os, mut database: Database, new: &[NewUser]) -> Result<Database> {
     for wanted in new {
-        if user(&database, &wanted.name).is_ok() {
+        if find_user(&database, &wanted.name).is_ok() {
             return Err(Fault::bad_request(format!(
                 "A user with the name {} exists already.",
                 shown(&wanted.name)
             )));
         }
-        has_all(&database, &wanted.databases)?;
+        check_names_all_databases(&database, &wanted.databases)?;
         database = with_password(os, &database, wanted)?;
     }
     Ok(database)
@@ -105,7 +102,7 @@ fn with_password(os: &Os, database: &Database, user: &NewUser) -> Result<Databas
     }
 
     if !user.databases.is_empty() {
-        has_all(database, &user.databases)?;
+        check_names_all_databases(database, &user.databases)?;
     }
 
     let user = v1::DatabaseUser { name: user.name.clone(), password: user.password.clone() };
@@ -114,22 +111,24 @@ fn with_password(os: &Os, database: &Database, user: &NewUser) -> Result<Databas
 
 /// Refuses a request for a user with access to only some of the instance's databases, because every user can
 /// access all of them.
-fn has_all(database: &Database, named: &[NewDatabase]) -> Result<()> {
-    all_exist(database, named)?;
+fn check_names_all_databases(database: &Database, named: &[NewDatabase]) -> Result<()> {
+    check_databases_exist(database, named)?;
     if database.schemas.iter().all(|name| named.iter().any(|wanted| wanted.name == name.as_str())) {
         return Ok(());
     }
 
-    let all: Vec<&str> = database.schemas.iter().map(Name::as_str).collect();
+    let names: Vec<&str> = database.schemas.iter().map(Name::as_str).collect();
     Err(Fault::bad_request(format!(
         "Every user has access to every database of its instance, so a user has to name all of them: --databases {}",
-        all.join(" ")
+        names.join(" ")
     )))
 }
 
-fn all_exist(database: &Database, named: &[NewDatabase]) -> Result<()> {
-    let missing = named.iter().find(|wanted| !has_database(database, &wanted.name));
-    missing.map_or(Ok(()), |wanted| Err(Fault::not_found("Database", &wanted.name)))
+fn check_databases_exist(database: &Database, named: &[NewDatabase]) -> Result<()> {
+    match named.iter().find(|wanted| !has_database(database, &wanted.name)) {
+        Some(missing) => Err(Fault::not_found("Database", &missing.name)),
+        None => Ok(()),
+    }
 }
 
 /// Commits a change to an instance. If the instance is running, waits briefly for the engine to apply the
@@ -173,13 +172,8 @@ async fn add_databases(os: Os, Id(id): Id, body: Envelope) -> Reply {
 
 async fn list_users(os: Os, Id(id): Id, query: Query) -> Reply {
     let (_, database) = find(&os, &id)?;
-    reply_with_list(
-        &os,
-        "users",
-        "name",
-        query,
-        database.users.keys().map(|user| user_view(database, user)).collect(),
-    )
+    let views = database.users.keys().map(|user| user_view(database, user)).collect();
+    reply_with_list(&os, "users", "name", query, views)
 }
 
 async fn add_users(os: Os, Id(id): Id, body: Envelope) -> Reply {
@@ -190,17 +184,19 @@ async fn add_users(os: Os, Id(id): Id, body: Envelope) -> Reply {
 async fn set_passwords(os: Os, Id(id): Id, body: Envelope) -> Reply {
     let users: Vec<NewUser> = body.open("users")?;
     edit(os, &id, |os, database| {
-        users.iter().try_fold(database.clone(), |database, wanted| {
-            user(&database, &wanted.name)?;
-            with_password(os, &database, wanted)
-        })
+        let mut database = database.clone();
+        for wanted in &users {
+            find_user(&database, &wanted.name)?;
+            database = with_password(os, &database, wanted)?;
+        }
+        Ok(database)
     })
     .await
 }
 
 async fn show_user(os: Os, Ids(id, name): Ids) -> Reply {
     let (_, database) = find(&os, &id)?;
-    ok(&json!({ "user": user_view(database, user(database, &name)?) }))
+    ok(&json!({ "user": user_view(database, find_user(database, &name)?) }))
 }
 
 #[derive(Deserialize)]
@@ -212,19 +208,16 @@ struct UserUpdate {
 async fn update_user(os: Os, Ids(id, name): Ids, body: Envelope) -> Reply {
     let UserUpdate { password } = body.open("user")?;
     edit(os, &id, |os, database| {
-        let name = user(database, &name)?.to_string();
-        with_password(
-            os,
-            database,
-            &NewUser { name, password: password.clone(), host: None, databases: Vec::new() },
-        )
+        let name = find_user(database, &name)?.to_string();
+        let user = NewUser { name, password: password.clone(), host: None, databases: Vec::new() };
+        with_password(os, database, &user)
     })
     .await
 }
 
 async fn delete_user(os: Os, Ids(id, name): Ids) -> Reply {
     edit(os, &id, |os, database| {
-        let without_user = Some(user(database, &name)?.to_string());
+        let without_user = Some(find_user(database, &name)?.to_string());
         changed(os, database, &v1::DatabaseChange { without_user, ..Default::default() })
     })
     .await
@@ -232,14 +225,14 @@ async fn delete_user(os: Os, Ids(id, name): Ids) -> Reply {
 
 async fn list_access(os: Os, Ids(id, name): Ids) -> Reply {
     let (_, database) = find(&os, &id)?;
-    user(database, &name)?;
+    find_user(database, &name)?;
     ok(&json!({ "databases": database_views(database) }))
 }
 
 /// Handles a grant, which changes nothing because the user already has that access.
 async fn grant(os: Os, Ids(id, name): Ids, body: Envelope) -> Reply {
     let (_, database) = find_own(&os, &id)?;
-    user(database, &name)?;
-    all_exist(database, &body.open::<Vec<NewDatabase>>("databases")?)?;
+    find_user(database, &name)?;
+    check_databases_exist(database, &body.open::<Vec<NewDatabase>>("databases")?)?;
     empty(StatusCode::ACCEPTED)
 }

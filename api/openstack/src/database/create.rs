@@ -133,8 +133,8 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
             database.schemas.clear();
         }
 
-        let database =
-            contents::with_users(os, contents::with_databases(os, database, &body.databases)?, &body.users)?;
+        let database = contents::with_databases(os, database, &body.databases)?;
+        let database = contents::with_users(os, database, &body.users)?;
         Ok(Command::CreateResource(Box::new(CreateResource {
             id,
             name,

@@ -23,7 +23,7 @@ use super::{
 use crate::{Fault, Id, Ids, Os, Query, Reply, Result, empty};
 
 /// Checks, creates or removes a group membership or a role assignment, depending on the HTTP method.
-async fn relation(mut os: Os, method: &Method, key: EntryKey, entry: Entry) -> Reply {
+async fn handle_relation(mut os: Os, method: &Method, key: EntryKey, entry: Entry) -> Reply {
     if method != Method::PUT && os.state.entry(&key).is_none() {
         return Err(Fault::new(404, format!("The {} does not exist.", key.kind.word())));
     }
@@ -40,7 +40,7 @@ pub(super) async fn membership(os: Os, method: Method, Ids(group_id, user): Ids)
     os.may(Action::UserRead, Scope::City)?;
     GROUPS.find(&os, &group_id)?;
     let membership = GroupMember { group_id, user_id: users::by_id(&os, &user)?.id };
-    relation(os, &method, membership.key(), Entry::Membership(membership)).await
+    handle_relation(os, &method, membership.key(), Entry::Membership(membership)).await
 }
 
 pub(super) async fn list_members(os: Os, Id(group): Id, query: Query) -> Reply {
@@ -57,7 +57,7 @@ pub(super) async fn list_of_user(os: Os, Id(user): Id, query: Query) -> Reply {
 pub(super) async fn assign(os: Os, method: &Method, assignment: Assignment) -> Reply {
     os.may(Action::UserRead, Scope::City)?;
     ROLES.find(&os, &assignment.role_id)?;
-    relation(os, method, assignment.key(), Entry::Assignment(assignment)).await
+    handle_relation(os, method, assignment.key(), Entry::Assignment(assignment)).await
 }
 
 fn project_and_group(os: &Os, project: &str, group: String) -> Result<(ProjectId, Holder)> {
@@ -87,15 +87,20 @@ pub(super) async fn list_roles(os: Os, Ids(project, group): Ids, query: Query) -
 /// Lists the Keystone directory roles that are assigned directly to a user or group in the project. Empty if
 /// the caller may not see them.
 pub(super) fn roles_of(os: &Os, project: ProjectId, holder: &Holder) -> Vec<Value> {
-    let is_visible = os.allowed(Action::UserRead, Scope::City);
-    let held = os
-        .state
-        .assignments()
-        .filter(|assignment| is_visible && assignment.project_id == project && assignment.holder == *holder);
-    held.filter_map(|assignment| {
-        Some(ROLES.view(os, &assignment.role_id, ROLES.find(os, &assignment.role_id).ok()?))
-    })
-    .collect()
+    if !os.allowed(Action::UserRead, Scope::City) {
+        return Vec::new();
+    }
+
+    let mut views = Vec::new();
+    for assignment in os.state.assignments() {
+        if assignment.project_id == project
+            && assignment.holder == *holder
+            && let Ok(role) = ROLES.find(os, &assignment.role_id)
+        {
+            views.push(ROLES.view(os, &assignment.role_id, role));
+        }
+    }
+    views
 }
 
 pub(super) fn role_reference(state: &State, id: &str) -> Value {

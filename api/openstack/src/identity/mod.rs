@@ -55,10 +55,10 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/s3tokens", post(s3::validate))
         .route("/role_assignments", get(roles::list_assignments));
     for target in ["/projects/{id}", "/domains/{domain}", "/system"] {
-        let one = get(roles::assignment).put(roles::assignment).delete(roles::assignment);
+        let of_user = get(roles::assignment).put(roles::assignment).delete(roles::assignment);
         router = router
             .route(&format!("{target}/users/{{user}}/roles"), get(roles::list_of_user))
-            .route(&format!("{target}/users/{{user}}/roles/{{role}}"), one);
+            .route(&format!("{target}/users/{{user}}/roles/{{role}}"), of_user);
     }
 
     router
@@ -100,8 +100,8 @@ fn check_name<'a>(noun: &str, name: &str, mut taken: impl Iterator<Item = &'a st
     if name.trim().is_empty() {
         return Err(Fault::bad_request(format!("Invalid input for name: the {noun} needs one.")));
     }
-    match taken.any(|other| other.eq_ignore_ascii_case(name)) {
-        true => Err(Fault::conflict(format!("Another {noun} has the name {}.", shown(name)))),
-        false => Ok(()),
+    if taken.any(|other| other.eq_ignore_ascii_case(name)) {
+        return Err(Fault::conflict(format!("Another {noun} has the name {}.", shown(name))));
     }
+    Ok(())
 }

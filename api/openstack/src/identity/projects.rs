@@ -96,21 +96,22 @@ pub(super) async fn list_own(os: Os, query: Query) -> Reply {
 }
 
 pub(super) async fn list_of_user(os: Os, Id(user): Id, query: Query) -> Reply {
-    let only = match &os.identity {
+    let token_limit = match &os.identity {
         Identity::User { token: Some(token), .. } => token.limits.project,
         _ => None,
     };
 
-    let user = match user.parse() == Ok(os.user) {
-        true => os.state.tenancy.users.get(&os.user).expect("a verified token has a user"),
-        false => users::find(&os, &user)?,
+    let user = if user.parse() == Ok(os.user) {
+        os.state.tenancy.users.get(&os.user).expect("a verified token has a user")
+    } else {
+        users::find(&os, &user)?
     };
 
     let is_admin = users::is_admin(user);
-    let extra: Vec<_> = os.state.assignments_of(user.id).map(|assignment| assignment.project_id).collect();
+    let assigned: Vec<_> = os.state.assignments_of(user.id).map(|assignment| assignment.project_id).collect();
     let has_role = |project: &&Project| {
-        (is_admin || user.grants.contains_key(&project.id) || extra.contains(&project.id))
-            && only.is_none_or(|id| id == project.id)
+        (is_admin || user.grants.contains_key(&project.id) || assigned.contains(&project.id))
+            && token_limit.is_none_or(|id| id == project.id)
     };
 
     let views =
@@ -129,13 +130,14 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     os.may(Action::ProjectManage, Scope::City)?;
     let body: ProjectBody = body.open("project")?;
     let domain = body.domain_id.as_deref();
-    let annotations =
-        domains::joined(&os.state, domain, body.annotations(domain.unwrap_or(DEFAULT_DOMAIN))?)?;
+    let annotations = body.annotations(domain.unwrap_or(DEFAULT_DOMAIN))?;
+    let annotations = domains::joined(&os.state, domain, annotations)?;
     let name = body.name.unwrap_or_default();
 
     let tenancy = &os.state.tenancy;
-    let only = if tenancy.departments.len() == 1 { tenancy.departments.keys().next().copied() } else { None };
-    let department = tenancy.projects.get(&os.project).map(|project| project.department).or(only);
+    let only_department =
+        if tenancy.departments.len() == 1 { tenancy.departments.keys().next().copied() } else { None };
+    let department = tenancy.projects.get(&os.project).map(|project| project.department).or(only_department);
     let department = department.ok_or_else(|| {
         Fault::bad_request(
             "The city has several departments. Use a token for a project of the new project's department.",
@@ -156,7 +158,9 @@ pub(super) async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     os.may(Action::ProjectManage, Scope::City)?;
     let project = find(&os, &id)?.id;
     let body: ProjectBody = body.open("project")?;
-    body.name.iter().try_for_each(|name| check_unique(&os, name, Some(project)))?;
+    if let Some(name) = &body.name {
+        check_unique(&os, name, Some(project))?;
+    }
 
     let annotations =
         body.annotations(domains::of(&os.state, Subject::Project(project)))?.display_name(body.name);

@@ -13,6 +13,7 @@ use scp_model::{
 };
 use scp_server::routes::api_token::OIDC_LIFETIME_S_MAX;
 use serde::Deserialize;
+use serde_json::Value;
 use uuid::Uuid;
 
 use super::tokens;
@@ -32,12 +33,12 @@ fn keys(credential: &Credential) -> Option<Keys> {
 }
 
 pub(super) fn check(credential: &Credential) -> Result<()> {
-    match keys(credential).and(credential.project_id) {
-        Some(_) => Ok(()),
-        None => Err(Fault::bad_request(
+    if keys(credential).is_none() || credential.project_id.is_none() {
+        return Err(Fault::bad_request(
             "A credential of the type ec2 needs a project_id, and a JSON blob with access and secret.",
-        )),
+        ));
     }
+    Ok(())
 }
 
 #[derive(Deserialize)]
@@ -55,15 +56,19 @@ impl Signed {
         let text = String::from_utf8(BASE64URL.decode(self.token.as_bytes()).ok()?).ok()?;
         let (key, encoding) = match text.strip_prefix("AWS4-HMAC-SHA256\n") {
             Some(rest) => {
+                // After the algorithm come a line with the time, and one with `DATE/REGION/s3/aws4_request`.
                 let scope = rest.lines().nth(1).filter(|scope| scope.ends_with("/s3/aws4_request"))?;
-                let first = Key::new(HMAC_SHA256, format!("AWS4{secret}").as_bytes());
-                let derive =
-                    |key: Key, part: &str| Key::new(HMAC_SHA256, hmac::sign(&key, part.as_bytes()).as_ref());
-                (scope.split('/').fold(first, derive), HEXLOWER)
+                let mut key = Key::new(HMAC_SHA256, format!("AWS4{secret}").as_bytes());
+                for part in scope.split('/') {
+                    key = Key::new(HMAC_SHA256, hmac::sign(&key, part.as_bytes()).as_ref());
+                }
+                (key, HEXLOWER)
             }
             None => (Key::new(HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes()), BASE64),
         };
-        hmac::verify(&key, text.as_bytes(), &encoding.decode(self.signature.as_bytes()).ok()?).ok()
+
+        let signature = encoding.decode(self.signature.as_bytes()).ok()?;
+        hmac::verify(&key, text.as_bytes(), &signature).ok()
     }
 }
 
@@ -78,30 +83,38 @@ fn oidc_expiry(id: &str) -> Option<Timestamp> {
 pub(super) async fn validate(os: Os, body: Envelope) -> Reply {
     os.may(Action::UserRead, Scope::City)?;
     let signed: Signed = body.open("credentials")?;
-    let state = &*os.state;
 
     let now = os.cluster().now();
-    let is_in_force = |id: &str| !state.is_entry_suspended(&EntryKind::Credential.key(id));
-    let view =
-        state.entries(EntryKind::Credential).filter(|(id, _)| is_in_force(id)).find_map(|(id, entry)| {
-            let Entry::Credential(credential) = &super::directory::opened(&os, entry) else { return None };
-            signed.verify(&keys(credential).filter(|keys| keys.access == signed.access)?.secret)?;
+    for (id, entry) in os.state.entries(EntryKind::Credential) {
+        if !os.state.is_entry_suspended(&EntryKind::Credential.key(id))
+            && let Some(view) = signer_view(&os, &signed, id, entry, now)
+        {
+            return ok(&view);
+        }
+    }
 
-            let user = state.tenancy.users.get(&credential.user_id).filter(|user| user.enabled)?;
-            let mut expires_at = now.plus_ms(tokens::LIFETIME_MS);
-            if state.provider_of(user).is_some_and(|provider| provider.issuer().is_some()) {
-                expires_at = expires_at.min(oidc_expiry(id).filter(|end| now < *end)?);
-            }
+    Err(Fault::unauthorized(
+        "The signature is wrong, its key has expired or is suspended, or its user has no access to the project.",
+    ))
+}
 
-            let scope = TokenScope::Project(credential.project_id?);
-            let scoped = Scoped { methods: tokens::EC2, scope, api_token: None };
-            let claims = Claims::new(os.cluster(), state, user, expires_at);
-            Some(tokens::view(state, &claims, scoped, &scoped.identity(user, state, now).ok()?, None))
-        });
+/// Builds the token's view, if the credential in `entry` made the signature and still gives access to its project.
+fn signer_view(os: &Os, signed: &Signed, id: &str, entry: &Entry, now: Timestamp) -> Option<Value> {
+    let Entry::Credential(credential) = &super::directory::opened(os, entry) else { return None };
+    let keys = keys(credential).filter(|keys| keys.access == signed.access)?;
+    signed.verify(&keys.secret)?;
 
-    ok(&view.ok_or_else(|| {
-        Fault::unauthorized(
-            "The signature is wrong, its key has expired or is suspended, or its user has no access to the project.",
-        )
-    })?)
+    let state = &*os.state;
+    let user = state.tenancy.users.get(&credential.user_id).filter(|user| user.enabled)?;
+    let mut expires_at = now.plus_ms(tokens::LIFETIME_MS);
+    if state.provider_of(user).is_some_and(|provider| provider.issuer().is_some()) {
+        let credential_end = oidc_expiry(id).filter(|end| now < *end)?;
+        expires_at = expires_at.min(credential_end);
+    }
+
+    let scope = TokenScope::Project(credential.project_id?);
+    let scoped = Scoped { methods: tokens::EC2, scope, api_token: None };
+    let claims = Claims::new(os.cluster(), state, user, expires_at);
+    let identity = scoped.identity(user, state, now).ok()?;
+    Some(tokens::view(state, &claims, scoped, &identity, None))
 }

@@ -109,7 +109,7 @@ pub(super) fn verified(server: &Server, state: &State, text: &str) -> Result<(Cl
 
 /// Returns the token that a request is about. If it belongs to another user, the caller needs `action` on
 /// that user.
-fn subject<'a>(
+fn subject_token<'a>(
     os: &Os,
     headers: &'a HeaderMap,
     action: Action,
@@ -125,7 +125,7 @@ fn subject<'a>(
 
 pub(super) async fn validate(os: Os, query: Query, headers: HeaderMap) -> Reply {
     let catalog = catalog_origin(query, &os.origin)?;
-    let (text, claims, scoped, identity) = subject(&os, &headers, Action::UserRead)?;
+    let (text, claims, scoped, identity) = subject_token(&os, &headers, Action::UserRead)?;
     with_token(StatusCode::OK, text, &view(&os.state, &claims, scoped, &identity, catalog))
 }
 
@@ -135,16 +135,16 @@ fn check_room_for_logout(os: &Os, claims: &Claims) -> Result<()> {
     let ended =
         os.state.tenancy.users.get(&claims.user).into_iter().flat_map(|user| user.ended_sessions.values());
     let on_record = ended.filter(|end| os.cluster().now().since_ms(**end) < ENDED_SESSION_MARGIN_MS);
-    match on_record.count() < ENDED_SESSIONS_MAX / 2 {
-        true => Ok(()),
-        false => Err(Fault::forbidden(
+    if on_record.count() >= ENDED_SESSIONS_MAX / 2 {
+        return Err(Fault::forbidden(
             "The user has revoked too many tokens recently. Let this one expire, or delete its application credential.",
-        )),
+        ));
     }
+    Ok(())
 }
 
 pub(super) async fn revoke(mut os: Os, headers: HeaderMap) -> Reply {
-    let (_, claims, ..) = subject(&os, &headers, Action::TokensRevoke)?;
+    let (_, claims, ..) = subject_token(&os, &headers, Action::TokensRevoke)?;
     let server = os.server.clone();
     let is_program = os.identity.api_token().is_some();
     let _turn = if is_program { Some(server.shared.logouts.of_programs.lock().await) } else { None };

@@ -40,11 +40,15 @@ struct UserBody {
 impl UserBody {
     fn annotations(&self, os: &Os) -> Result<AnnotationChange> {
         check_no_options(self.options.as_ref())?;
-        self.email.iter().try_for_each(|email| input::check_length(EMAIL, email))?;
-        self.project_id.iter().try_for_each(|text| input::check_length(PROJECT_ID, text))?;
-
-        let password = self.password.as_deref().map_or(Ok(()), v1::password_is_acceptable);
-        password.map_err(|why| Problem::invalid_field("password", why))?;
+        if let Some(email) = &self.email {
+            input::check_length(EMAIL, email)?;
+        }
+        if let Some(project_id) = &self.project_id {
+            input::check_length(PROJECT_ID, project_id)?;
+        }
+        if let Some(password) = self.password.as_deref() {
+            v1::password_is_acceptable(password).map_err(|why| Problem::invalid_field("password", why))?;
+        }
 
         let change = AnnotationChange::default()
             .description(self.description.clone())

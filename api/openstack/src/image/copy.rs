@@ -101,7 +101,8 @@ impl VolumeCopy {
         // Apply the `Snapshot` change first. It sets the image's source, and would otherwise overwrite the
         // source that identifies a clone's temporary image.
         image.changes.insert(0, ImageChange::Snapshot { volume, id: taken.id });
-        register(os, image, Pending::InReplicas).await.map(|()| true)
+        register(os, image, Pending::InReplicas).await?;
+        Ok(true)
     }
 
     pub(crate) fn is_resumed(&self, run: &Run) -> bool {
@@ -124,7 +125,7 @@ impl VolumeCopy {
             os.cluster().discard_image(self.image.id).await.map_err(Problem::from)?;
         }
         if let Layout::Like(other) = self.layout {
-            let image = complete(os, other)?;
+            let image = find_complete(os, other)?;
             return Ok(Data {
                 bytes: run.counted(read_image(os, image).await?),
                 format: image.content.format,
@@ -137,6 +138,7 @@ impl VolumeCopy {
         volume_may_be_here(os, resource)?;
         copy_keeps_policy(os, self.volume, self.image.project).await?;
         os.look(Access::Content, Subject::Resource(resource.key())).await?;
+
         let base = volume.image.and_then(|id| os.state.compute.images.get(&id));
         let (bytes, format): (ByteStream, _) = match base {
             Some(image)
@@ -179,7 +181,7 @@ impl VolumeCopy {
     }
 }
 
-fn complete(os: &Os, id: ImageId) -> Result<&Image> {
+fn find_complete(os: &Os, id: ImageId) -> Result<&Image> {
     let image = os.state.compute.images.get(&id).filter(|image| image.pending.is_none());
     image.ok_or_else(|| Fault::conflict(format!("Snapshot {id} has failed or was deleted.")))
 }
@@ -197,17 +199,23 @@ impl<'a> Copying<'a> {
         let is_resumed = copies.iter().any(|copy| copy.is_resumed(run));
         let place = upload_place(os, copies.first().map(|copy| copy.image.project).into());
         let place = if is_resumed { place.ok() } else { Some(place?) };
+
         let mut opened = Vec::new();
         for copy in copies {
-            let data = match copy.layout {
-                Layout::Like(_) => continue,
-                _ if !copy.is_resumed(run) => Ok(copy.read(os, run).await?),
+            // `fill` reads such a copy later, when the image that it reuses is complete.
+            if matches!(copy.layout, Layout::Like(_)) {
+                continue;
+            }
+
+            if !copy.is_resumed(run) {
+                let data = copy.read(os, run).await?;
+                opened.push((copy.transfer(), Ok(data)));
+            } else if copy.awaits_data(os) {
                 // For a resumed copy the client already has its response, so keep a read error to report it
                 // in the image's status.
-                _ if copy.awaits_data(os) => copy.read(os, run).await,
-                _ => continue,
-            };
-            opened.push((copy.transfer(), data));
+                let data = copy.read(os, run).await;
+                opened.push((copy.transfer(), data));
+            }
         }
 
         for (at, copy) in copies.iter().enumerate() {
@@ -233,7 +241,7 @@ impl<'a> Copying<'a> {
     /// Succeeds if all images are complete. The failure of one does not stop the others.
     pub(crate) async fn fill(self, os: &mut Os, run: &Run) -> Result<()> {
         let transfers: Vec<_> =
-            self.opened.into_iter().map(|(copy, data)| copy.run(os.clone(), data)).collect();
+            self.opened.into_iter().map(|(transfer, data)| transfer.run(os.clone(), data)).collect();
         let mut outcomes = join_all(transfers).await;
         os.catch_up(0).await?;
 
@@ -243,7 +251,7 @@ impl<'a> Copying<'a> {
                 outcomes.push(copy.transfer().run(os.clone(), data).await);
                 os.catch_up(0).await?;
             }
-            outcomes.push(complete(os, copy.image.id).map(drop));
+            outcomes.push(find_complete(os, copy.image.id).map(drop));
         }
 
         outcomes.into_iter().collect()

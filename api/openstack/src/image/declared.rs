@@ -57,8 +57,9 @@ impl Declared {
 
     /// Passes the stream through, and fails unless it has this format's magic number.
     pub(super) async fn check(self, bytes: ByteStream) -> Result<ByteStream> {
-        let needed =
-            self.mark_at + self.marks.iter().map(|mark| mark.len()).max().unwrap_or(QCOW2_MAGIC.len());
+        let longest_mark = self.marks.iter().map(|mark| mark.len()).max();
+        // A format without a magic number is still compared with that of qcow2.
+        let needed = self.mark_at + longest_mark.unwrap_or(QCOW2_MAGIC.len());
         let mut bytes = bytes.fuse();
         let mut start = Vec::new();
         while start.len() < needed {
@@ -92,10 +93,13 @@ fn with_vhd_footer(bytes: ByteStream) -> ByteStream {
     Box::pin(stream::try_unfold((bytes, Vec::new()), |state| async move {
         let (mut bytes, mut tail) = state;
         let Some(more) = bytes.try_next().await? else {
-            let missing =
-                || io::Error::other("it has no VHD footer, so it is truncated or in another format");
-            return if tail.starts_with(VHD_MAGIC) { Ok(None) } else { Err(missing()) };
+            if tail.starts_with(VHD_MAGIC) {
+                return Ok(None);
+            }
+            return Err(io::Error::other("it has no VHD footer, so it is truncated or in another format"));
         };
+
+        // Keep only the last bytes that have passed, which may be the footer.
         tail.extend_from_slice(&more[more.len().saturating_sub(VHD_FOOTER_BYTES)..]);
         tail.drain(..tail.len().saturating_sub(VHD_FOOTER_BYTES));
         Ok(Some((more, (bytes, tail))))

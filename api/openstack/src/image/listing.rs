@@ -51,10 +51,10 @@ fn filter(mut query: Query, views: &mut Vec<Value>) -> Result<()> {
         views.retain(|view| view["protected"] == is_protected);
     }
 
-    let least = query.number("size_min")?;
-    let most = query.number("size_max")?;
-    if least.or(most).is_some() {
-        let sizes = least.unwrap_or_default()..=most.unwrap_or(u64::MAX);
+    let size_min = query.number("size_min")?;
+    let size_max = query.number("size_max")?;
+    if size_min.is_some() || size_max.is_some() {
+        let sizes = size_min.unwrap_or_default()..=size_max.unwrap_or(u64::MAX);
         views.retain(|view| view["size"].as_u64().is_some_and(|size| sizes.contains(&size)));
     }
 
@@ -65,21 +65,24 @@ fn filter(mut query: Query, views: &mut Vec<Value>) -> Result<()> {
                 view["tags"].as_array().is_some_and(|tags| tags.iter().any(|tag| *tag == text))
             }),
             ("created_at" | "updated_at", _) => filter_by_time(views, &key, &text)?,
-            _ => {
-                let wanted: Vec<&str> = match text.strip_prefix("in:") {
-                    Some(list) => list.split(',').map(|item| item.trim_matches('"')).collect(),
-                    None => vec![&text],
-                };
-                views.retain(|view| match &view[&key] {
-                    Value::String(value) => wanted.contains(&value.as_str()),
-                    Value::Number(value) => wanted.contains(&value.to_string().as_str()),
-                    _ => false,
-                });
-            }
+            _ => filter_by_value(views, &key, &text),
         }
     }
 
     Ok(())
+}
+
+/// Applies a filter that is one value, or a list such as `in:active,saving`.
+fn filter_by_value(views: &mut Vec<Value>, key: &str, text: &str) {
+    let wanted: Vec<&str> = match text.strip_prefix("in:") {
+        Some(list) => list.split(',').map(|item| item.trim_matches('"')).collect(),
+        None => vec![text],
+    };
+    views.retain(|view| match &view[key] {
+        Value::String(value) => wanted.contains(&value.as_str()),
+        Value::Number(value) => wanted.contains(&value.to_string().as_str()),
+        _ => false,
+    });
 }
 
 /// Applies a time filter such as `gte:2026-01-31T12:00:00Z`.

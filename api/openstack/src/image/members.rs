@@ -29,7 +29,7 @@ fn members<'a>(os: &'a Os, image: &'a Image) -> impl Iterator<Item = ProjectId> 
     existing.copied().filter(move |member| is_owner || *member == os.project)
 }
 
-fn member(os: &Os, image: &Image, text: &str) -> Result<ProjectId> {
+fn find_member(os: &Os, image: &Image, text: &str) -> Result<ProjectId> {
     let found =
         members(os, image).find(|member| text.parse::<ProjectId>().is_ok_and(|project| project == *member));
     found.ok_or_else(|| Fault::not_found("Member", text))
@@ -68,7 +68,7 @@ pub(super) async fn list(os: Os, Id(id): Id) -> Reply {
 
 pub(super) async fn show(os: Os, Ids(id, text): Ids) -> Reply {
     let image = find(&os, &id)?;
-    ok(&view(&os, image, member(&os, image, &text)?))
+    ok(&view(&os, image, find_member(&os, image, &text)?))
 }
 
 pub(super) async fn add(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
@@ -101,13 +101,13 @@ struct Answer {
 
 pub(super) async fn answer(mut os: Os, Ids(id, text): Ids, Envelope(body): Envelope) -> Reply {
     let image = find(&os, &id)?;
-    let project = member(&os, image, &text)?;
+    let project = find_member(&os, image, &text)?;
     let image = image.id;
     os.may(Action::ImageManage, Scope::Project(project))?;
 
     let body: Answer = typed("member", body.into())?;
-    let all = [Membership::Pending, Membership::Accepted, Membership::Rejected];
-    let membership = all.into_iter().find(|membership| status_name(*membership) == body.status);
+    let memberships = [Membership::Pending, Membership::Accepted, Membership::Rejected];
+    let membership = memberships.into_iter().find(|membership| status_name(*membership) == body.status);
     let is_same_member = body.member.as_ref().is_none_or(|member| *member == text);
     if membership.is_none() || !is_same_member {
         return Err(Fault::bad_request("A member's status is pending, accepted or rejected."));
@@ -119,7 +119,7 @@ pub(super) async fn answer(mut os: Os, Ids(id, text): Ids, Envelope(body): Envel
 
 pub(super) async fn remove(mut os: Os, Ids(id, text): Ids) -> Reply {
     let image = find_own(&os, &id)?;
-    let project = member(&os, image, &text)?;
+    let project = find_member(&os, image, &text)?;
     let image = image.id;
     set(&mut os, image, project, None).await?;
     empty(StatusCode::NO_CONTENT)

@@ -21,7 +21,7 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/lbaas/listeners/{id}", get(show).put(update).delete(delete))
 }
 
-fn fixed() -> Value {
+fn fixed_fields() -> Value {
     json!({
         "admin_state_up": true,
         "connection_limit": -1,
@@ -51,7 +51,7 @@ fn view(balancer: Balancer<'_>) -> Value {
         "default_pool_id": balancer.has(Part::Pool).then(|| balancer.id_of(Part::Pool)),
         "loadbalancers": [{ "id": balancer.group_id().to_string() }],
     });
-    balancer.view(PART, own, fixed())
+    balancer.view(PART, own, fixed_fields())
 }
 
 async fn list(os: Os, query: Query) -> Reply {
@@ -100,6 +100,7 @@ async fn add(os: &mut Os, first: ResourceId, port: u16, texts: AnnotationChange)
         return edited.map(|()| first);
     }
 
+    // The first load balancer has a listener already, so the new one needs a load balancer of its own.
     balancer.may_change()?;
     let texts = texts.display_name(Some(format!("{}-{port}", balancer.resource.name)));
     let project = balancer.resource.project;
@@ -108,7 +109,7 @@ async fn add(os: &mut Os, first: ResourceId, port: u16, texts: AnnotationChange)
 }
 
 async fn create(mut os: Os, body: Envelope) -> Reply {
-    let body: NewListener = open(body, "listener", &fixed())?;
+    let body: NewListener = open(body, "listener", &fixed_fields())?;
     let first = super::find_first(&os, &body.loadbalancer_id)?.resource.id;
     check_protocol(&body.protocol)?;
 
@@ -128,16 +129,19 @@ struct Update {
 
 async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let balancer = parts::find(&os, PART, &id)?.resource.id;
-    let body: Update = open(body, "listener", &fixed())?;
+    let body: Update = open(body, "listener", &fixed_fields())?;
     edit(&mut os, balancer, |_, _| PART.texts(&[("name", &body.name), ("description", &body.description)]))
         .await?;
     show(os, Id(id)).await
 }
 
 fn must_have_no_pool(balancer: Balancer<'_>) -> Result<()> {
+    if !balancer.has(Part::Pool) {
+        return Ok(());
+    }
     let pool = balancer.id_of(Part::Pool);
     let why = format!("The listener has a pool. Delete it first: openstack loadbalancer pool delete {pool}");
-    if balancer.has(Part::Pool) { Err(Fault::conflict(why)) } else { Ok(()) }
+    Err(Fault::conflict(why))
 }
 
 async fn delete(mut os: Os, Id(id): Id) -> Reply {

@@ -20,12 +20,12 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/lbaas/pools/{id}/members/{member}", get(show).put(update).delete(delete))
 }
 
-fn fixed() -> Value {
+fn fixed_fields() -> Value {
     json!({ "admin_state_up": true, "weight": 1, "backup": false, "monitor_address": null, "monitor_port": null, "tags": [] })
 }
 
 /// Returns the VM's address to which the router sends balanced traffic, and the id of that address's subnet.
-fn place(os: &Os, vm: &Vm) -> Option<(IpAddr, String)> {
+fn address_and_subnet(os: &Os, vm: &Vm) -> Option<(IpAddr, String)> {
     let (network, address) = os.state.balanced_address(vm)?;
     Some((address, subnet_at(os, network, address)?.id.to_string()))
 }
@@ -33,19 +33,24 @@ fn place(os: &Os, vm: &Vm) -> Option<(IpAddr, String)> {
 fn view(balancer: Balancer<'_>, vm: &Vm, health: &[v1::MemberHealth]) -> Value {
     let healthy =
         health.iter().find(|health| health.vm.id == vm.id.to_string()).and_then(|health| health.healthy);
-    let (address, subnet) = place(balancer.os, vm).unzip();
+    let (address, subnet) = address_and_subnet(balancer.os, vm).unzip();
+    let operating_status = if balancer.has(Part::Monitor) {
+        match healthy {
+            Some(true) => "ONLINE",
+            Some(false) => "ERROR",
+            None => "OFFLINE",
+        }
+    } else {
+        "NO_MONITOR"
+    };
+
     let own = json!({
         "address": address,
         "subnet_id": subnet,
         "protocol_port": balancer.spec.member_port,
-        "operating_status": match healthy {
-            _ if !balancer.has(Part::Monitor) => "NO_MONITOR",
-            Some(true) => "ONLINE",
-            Some(false) => "ERROR",
-            None => "OFFLINE",
-        },
+        "operating_status": operating_status,
     });
-    balancer.view(Part::Member(vm.id), own, fixed())
+    balancer.view(Part::Member(vm.id), own, fixed_fields())
 }
 
 /// All members of a pool, with the results of their health checks.
@@ -95,15 +100,15 @@ impl NewMember {
     fn server(&self, balancer: Balancer<'_>) -> Result<VmId> {
         let os = balancer.os;
         let is_meant = |vm: &&Vm| {
-            place(os, vm).is_some_and(|(at, subnet)| {
-                at == self.address && self.subnet_id.iter().all(|id| *id == subnet)
+            address_and_subnet(os, vm).is_some_and(|(address, subnet)| {
+                address == self.address && self.subnet_id.as_ref().is_none_or(|id| *id == subnet)
             })
         };
 
         let own =
             os.state.compute.vms.values().filter(|vm| Some(vm.spec.project) == balancer.resource.project);
-        let found: Vec<_> = own.filter(|vm| !vm.is_deleting()).filter(is_meant).collect();
-        let why = match found[..] {
+        let matching: Vec<_> = own.filter(|vm| !vm.is_deleting()).filter(is_meant).collect();
+        let why = match matching[..] {
             [vm] => return Ok(vm.id),
             [] => "is not the first address of a server of the project in that subnet",
             _ => "is the address of several servers; give subnet_id",
@@ -114,7 +119,7 @@ impl NewMember {
 
 async fn create(mut os: Os, Id(pool): Id, body: Envelope) -> Reply {
     let balancer = parts::find(&os, Part::Pool, &pool)?;
-    let body: NewMember = open(body, "member", &fixed())?;
+    let body: NewMember = open(body, "member", &fixed_fields())?;
     let vm = body.server(balancer)?;
     let id = balancer.resource.id;
     let member = balancer.id_of(Part::Member(vm));
@@ -146,7 +151,7 @@ struct Update {
 
 async fn update(mut os: Os, Ids(pool, id): Ids, body: Envelope) -> Reply {
     let (balancer, vm) = find(&os, &pool, &id)?;
-    let body: Update = open(body, "member", &fixed())?;
+    let body: Update = open(body, "member", &fixed_fields())?;
     edit(&mut os, balancer, |_, _| Part::Member(vm).texts(&[("name", &body.name)])).await?;
     ok(&member_view(&mut os, &pool, &id).await?)
 }
@@ -155,12 +160,13 @@ async fn delete(mut os: Os, Ids(pool, id): Ids) -> Reply {
     let (balancer, vm) = find(&os, &pool, &id)?;
     edit(&mut os, balancer, |before, spec| {
         spec.members.remove(&vm);
-        match (Balancer { spec, ..before }).has(Part::Member(vm)) {
-            true => Err(Fault::conflict(
+        let after = Balancer { spec, ..before };
+        if after.has(Part::Member(vm)) {
+            return Err(Fault::conflict(
                 "The server is a member by its labels. Remove one: scpctl vm label NAME KEY=",
-            )),
-            false => Ok(AnnotationChange::default()),
+            ));
         }
+        Ok(AnnotationChange::default())
     })
     .await?;
 

@@ -19,7 +19,7 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/lbaas/healthmonitors/{id}", get(show).put(update).delete(delete))
 }
 
-fn fixed() -> Value {
+fn fixed_fields() -> Value {
     json!({ "admin_state_up": true, "http_method": "GET", "domain_name": null, "tags": [] })
 }
 
@@ -36,7 +36,7 @@ fn view(balancer: Balancer<'_>) -> Value {
         "expected_codes": path.map(|_| &monitor.statuses),
         "pools": balancer.references(Part::Pool),
     });
-    balancer.view(PART, own, fixed())
+    balancer.view(PART, own, fixed_fields())
 }
 
 async fn list(os: Os, mut query: Query) -> Reply {
@@ -72,13 +72,16 @@ struct MonitorBody {
 
 impl MonitorBody {
     fn apply(&self, spec: &mut LoadBalancer) -> Result<AnnotationChange> {
-        if spec.health_path.is_none() && self.url_path.as_ref().or(self.expected_codes.as_ref()).is_some() {
+        let has_http_fields = self.url_path.is_some() || self.expected_codes.is_some();
+        if spec.health_path.is_none() && has_http_fields {
             return Err(Fault::bad_request(
                 "Only a health monitor of the type HTTP has url_path and expected_codes.",
             ));
         }
 
-        spec.health_path = self.url_path.clone().or(spec.health_path.take());
+        if let Some(path) = &self.url_path {
+            spec.health_path = Some(path.clone());
+        }
         let before = spec.monitor.take().unwrap_or_default();
         spec.monitor = Some(Monitor {
             interval_s: self.delay.unwrap_or(before.interval_s),
@@ -93,7 +96,7 @@ impl MonitorBody {
 }
 
 async fn create(mut os: Os, body: Envelope) -> Reply {
-    let body: MonitorBody = open(body, "healthmonitor", &fixed())?;
+    let body: MonitorBody = open(body, "healthmonitor", &fixed_fields())?;
     let id = parts::find(&os, Part::Pool, body.pool_id.as_deref().unwrap_or_default())?.resource.id;
     let path = match body.protocol.as_deref() {
         Some("HTTP") => Some("/".to_owned()),
@@ -114,7 +117,7 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
 
 async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let balancer = parts::find(&os, PART, &id)?.resource.id;
-    let body: MonitorBody = open(body, "healthmonitor", &fixed())?;
+    let body: MonitorBody = open(body, "healthmonitor", &fixed_fields())?;
     if body.pool_id.is_some() || body.protocol.is_some() {
         return Err(Fault::bad_request("The pool and the type of a health monitor cannot change."));
     }

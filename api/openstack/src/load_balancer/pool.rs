@@ -22,7 +22,7 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/lbaas/pools/{id}", get(show).put(update).delete(delete))
 }
 
-fn fixed() -> Value {
+fn fixed_fields() -> Value {
     json!({ "admin_state_up": true, "session_persistence": null, "tls_enabled": false, "tags": [] })
 }
 
@@ -48,7 +48,7 @@ fn view(balancer: Balancer<'_>) -> Value {
         "healthmonitor_id": balancer.has(Part::Monitor).then(|| balancer.id_of(Part::Monitor)),
     });
 
-    let mut view = balancer.view(PART, own, fixed());
+    let mut view = balancer.view(PART, own, fixed_fields());
     if spec.is_sticky {
         view["session_persistence"] = json!({ "type": "HTTP_COOKIE" });
     }
@@ -76,7 +76,7 @@ struct NewPool {
 }
 
 async fn create(mut os: Os, body: Envelope) -> Reply {
-    let body: NewPool = open(body, "pool", &fixed())?;
+    let body: NewPool = open(body, "pool", &fixed_fields())?;
     let listener =
         body.listener_id.as_deref().ok_or_else(|| Fault::unsupported("A pool without listener_id"))?;
     let (id, group) = parts::find(&os, Part::Listener, listener)
@@ -107,10 +107,11 @@ struct Update {
 
 async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let balancer = parts::find(&os, PART, &id)?.resource.id;
-    let body: Update = open(body, "pool", &fixed())?;
+    let body: Update = open(body, "pool", &fixed_fields())?;
     edit(&mut os, balancer, |_, spec| {
-        spec.is_round_robin =
-            body.lb_algorithm.map_or(spec.is_round_robin, |algorithm| algorithm == Algorithm::RoundRobin);
+        if let Some(algorithm) = body.lb_algorithm {
+            spec.is_round_robin = algorithm == Algorithm::RoundRobin;
+        }
         PART.texts(&[("name", &body.name), ("description", &body.description)])
     })
     .await?;

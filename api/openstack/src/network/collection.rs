@@ -61,9 +61,9 @@ async fn index<C: Collection>(os: Os, mut query: Query) -> Reply {
     let named = [query.take_all("project_id"), query.take_all("tenant_id")].concat();
     let projects: Vec<ProjectId> = named.iter().filter_map(|text| text.parse().ok()).collect();
     let mut views = C::views(&os, &mut query, &projects)?;
-    views.retain(|view| {
-        named.is_empty() || projects.iter().any(|project| view["project_id"] == hex(project.0))
-    });
+    if !named.is_empty() {
+        views.retain(|view| projects.iter().any(|project| view["project_id"] == hex(project.0)));
+    }
     os.list(&format!("{}s", C::KEY), query, views, &[&COMMON_FIELDS[..], C::FIELDS].concat())
 }
 
@@ -74,15 +74,22 @@ async fn show<C: Collection>(os: Os, Id(id): Id, mut query: Query) -> Reply {
 }
 
 async fn create<C: Collection>(mut os: Os, body: Envelope) -> Reply {
-    let (key, bodies) = match body.single()? {
-        (key, body) if key == C::KEY => {
-            let id = C::create(&mut os, body).await.map_err(classified)?;
-            return created(&json!({ key: C::view(&os, &id)? }));
-        }
-        (key, Value::Array(bodies)) if key.strip_suffix('s') == Some(C::KEY) => (key, bodies),
-        _ => return Err(Fault::bad_request(format!("The body needs the key '{0}' or '{0}s'.", C::KEY))),
-    };
+    let (key, body) = body.single()?;
+    if key == C::KEY {
+        let id = C::create(&mut os, body).await.map_err(classified)?;
+        return created(&json!({ key: C::view(&os, &id)? }));
+    }
 
+    match body {
+        Value::Array(bodies) if key.strip_suffix('s') == Some(C::KEY) => {
+            create_in_bulk::<C>(os, key, bodies).await
+        }
+        _ => Err(Fault::bad_request(format!("The body needs the key '{0}' or '{0}s'.", C::KEY))),
+    }
+}
+
+/// Creates several objects. If one fails, deletes those that were created before it.
+async fn create_in_bulk<C: Collection>(mut os: Os, key: String, bodies: Vec<Value>) -> Reply {
     if !(1..=BULK_MAX).contains(&bodies.len()) {
         return Err(Fault::bad_request(format!("A bulk request has between 1 and {BULK_MAX} objects.")));
     }
@@ -173,7 +180,8 @@ impl Common {
             }
             (named, _) => os.project_or_own(named)?,
         };
-        may_manage(os, project).map(|()| project)
+        may_manage(os, project)?;
+        Ok(project)
     }
 
     pub(super) fn annotations(&self) -> AnnotationChange {
@@ -183,10 +191,10 @@ impl Common {
 
     /// Returns the annotation changes of an update, which cannot change the owner.
     pub(super) fn changes(&self) -> Result<AnnotationChange> {
-        match self.project_id.is_some() || self.tenant_id.is_some() {
-            true => Err(read_only("project_id")),
-            false => Ok(self.annotations()),
+        if self.project_id.is_some() || self.tenant_id.is_some() {
+            return Err(read_only("project_id"));
         }
+        Ok(self.annotations())
     }
 
     /// Creates a resource through its `/v1` route. The given body omits the name and the project, which this method adds.

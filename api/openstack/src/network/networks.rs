@@ -61,7 +61,8 @@ impl Body {
         })?;
         let vlan = vlan(os, id);
         let has_other_type = self.network_type.as_deref().is_some_and(|asked| asked != network_type(vlan));
-        if has_other_type || self.segmentation_id.is_some_and(|id| Some(id) != vlan.map(u32::from)) {
+        let has_other_vlan = self.segmentation_id.is_some_and(|asked| Some(asked) != vlan.map(u32::from));
+        if has_other_type || has_other_vlan {
             let actual = match vlan {
                 Some(vlan) => format!("VLAN {vlan}"),
                 None => "flat".to_owned(),
@@ -172,9 +173,8 @@ impl Collection for Networks {
 
     fn views(os: &Os, _: &mut Query, _: &[ProjectId]) -> Result<Vec<Value>> {
         let external = os.resources::<ExternalNetwork>().map(|(resource, _)| external_view(os, resource));
-        Ok(external
-            .chain(os.resources::<Network>().map(|(resource, spec)| own_view(os, resource, *spec)))
-            .collect())
+        let own = os.resources::<Network>().map(|(resource, spec)| own_view(os, resource, *spec));
+        Ok(external.chain(own).collect())
     }
 
     fn view(os: &Os, id: &str) -> Result<Value> {
@@ -199,10 +199,8 @@ impl Collection for Networks {
         let (common, body) = Common::split::<Body>(Self::KEY, body)?;
         let key = any_network(os, id)?.key();
         let external = os.state.bridged_to(key.id);
-        refuse(&[(
-            "provider:physical_network",
-            body.provider(os)?.is_some_and(|provider| Some(provider) != external),
-        )])?;
+        let has_other_provider = body.provider(os)?.is_some_and(|provider| Some(provider) != external);
+        refuse(&[("provider:physical_network", has_other_provider)])?;
 
         if key.kind == Kind::Network {
             let body = body.for_v1(os, external)?;
@@ -214,6 +212,7 @@ impl Collection for Networks {
             ("admin_state_up", body.admin_state_up == Some(false)),
             ("port_security_enabled", body.port_security_enabled == Some(false)),
         ])?;
+        // Only the annotations of an external network change. This call just checks the other fields.
         Body { is_external: None, ..body }.for_v1(os, None)?;
         os.annotate(Subject::Resource(key), common.changes()?).await
     }

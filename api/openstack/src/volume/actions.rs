@@ -26,41 +26,45 @@ pub(super) async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         find_own(&os, &id)?;
     }
 
-    let none = AnnotationChange::default();
+    let empty_change = AnnotationChange::default();
     match action.as_str() {
         "os-extend" => extend(&mut os, &id, typed(&action, body)?).await?,
         "os-retype" => retype(&mut os, &id, typed(&action, body)?).await?,
         "os-attach" => attach(&mut os, &id, typed(&action, body)?).await?,
         "os-detach" => detach(&mut os, &id, typed::<Option<_>>(&action, body)?.unwrap_or_default()).await?,
         "os-reserve" => {
-            let reserve = none.attribute(RESERVED, Some("true".into()));
+            let reserve = empty_change.attribute(RESERVED, Some("true".into()));
             change(&mut os, &id, &["available"], &json!({}), &reserve).await?;
         }
-        "os-unreserve" => os.annotate(subject, none.remove_attribute(RESERVED)).await?,
+        "os-unreserve" => os.annotate(subject, empty_change.remove_attribute(RESERVED)).await?,
         "os-volume_upload_image" => return upload(&mut os, &id, typed(&action, body)?).await,
         "os-set_bootable" => {
             let bootable = typed::<Bootable>(&action, body)?.bootable.ok_or_else(|| missing("bootable"))?;
-            os.annotate(subject, none.attribute(BOOTABLE, Some(bootable.to_string()))).await?;
+            os.annotate(subject, empty_change.attribute(BOOTABLE, Some(bootable.to_string()))).await?;
             return empty(StatusCode::OK);
         }
-        "os-set_image_metadata" | "os-show_image_metadata" => {
-            if action == "os-set_image_metadata" {
-                os.annotate(subject, typed::<ImageMetadata>(&action, body)?.change()?).await?;
-            }
-            return ok(&json!({ "metadata": image_metadata(&os.state, subject) }));
+        "os-set_image_metadata" => {
+            let metadata: ImageMetadata = typed(&action, body)?;
+            os.annotate(subject, metadata.change()?).await?;
+            return show_image_metadata(&os, subject);
         }
+        "os-show_image_metadata" => return show_image_metadata(&os, subject),
         "os-unset_image_metadata" => {
             let Key { key } = typed(&action, body)?;
             if !image_metadata(&os.state, subject).contains_key(key.as_str()) {
                 return Err(Fault::not_found("Metadata item", &key));
             }
-            os.annotate(subject, none.remove_attribute(&format!("{IMAGE_PREFIX}{key}"))).await?;
+            os.annotate(subject, empty_change.remove_attribute(&format!("{IMAGE_PREFIX}{key}"))).await?;
             return empty(StatusCode::OK);
         }
         _ => return Err(Fault::unsupported(&format!("The action {}", shown(&action)))),
     }
 
     empty(StatusCode::ACCEPTED)
+}
+
+fn show_image_metadata(os: &Os, subject: Subject) -> Reply {
+    ok(&json!({ "metadata": image_metadata(&os.state, subject) }))
 }
 
 fn missing(field: &str) -> Fault {
@@ -195,19 +199,15 @@ struct Upload {
 }
 
 async fn upload(os: &mut Os, id: &str, body: Upload) -> Reply {
-    let formats =
-        (body.disk_format.as_deref().unwrap_or("raw"), body.container_format.as_deref().unwrap_or("bare"));
-    if formats != ("raw", "bare") {
+    let disk_format = body.disk_format.as_deref().unwrap_or("raw");
+    let container_format = body.container_format.as_deref().unwrap_or("bare");
+    if disk_format != "raw" || container_format != "bare" {
         return Err(Fault::unsupported("An upload in other formats than raw and bare"));
     }
 
     let (resource, volume) = find(os, id)?;
-    must_be(
-        os,
-        resource,
-        volume,
-        if body.force == Some(true) { &["available", "in-use"] } else { &["available"] },
-    )?;
+    let statuses: &[&str] = if body.force == Some(true) { &["available", "in-use"] } else { &["available"] };
+    must_be(os, resource, volume, statuses)?;
 
     let view = basic_view(os, resource, volume);
     let volume = resource.id;

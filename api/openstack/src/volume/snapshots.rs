@@ -36,12 +36,21 @@ pub(super) fn routes() -> Router<Cloud> {
 }
 
 fn as_snapshot<'a>(os: &Os, image: &'a Image) -> Option<(&'a Image, ImageSource)> {
-    let of_vm = || {
-        let size_mib = image.content.virtual_size_bytes.div_ceil(1 << 20);
-        Some(ImageSource { volume: image.snapshot.as_ref()?.source.id, size_mib, clone: None })
-    };
     let is_visible = !image.is_deleted && image::is_of_cinder(image) && os.sees_project(Some(image.project));
-    Some((image, image.source.or_else(of_vm).filter(|source| is_visible && source.clone.is_none())?))
+    if !is_visible {
+        return None;
+    }
+
+    let source = match image.source {
+        Some(source) => source,
+        None => {
+            let volume = image.snapshot.as_ref()?.source.id;
+            let size_mib = image.content.virtual_size_bytes.div_ceil(1 << 20);
+            ImageSource { volume, size_mib, clone: None }
+        }
+    };
+    // The temporary image of a clone is not a snapshot.
+    source.clone.is_none().then_some((image, source))
 }
 
 pub(crate) fn all(os: &Os) -> impl Iterator<Item = (&Image, ImageSource)> {
@@ -127,12 +136,9 @@ struct SnapshotBody {
 pub(crate) async fn take_requested(os: &mut Os, body: Envelope) -> Result<ImageId> {
     let SnapshotBody { volume_id, name, description, metadata, force } = body.open("snapshot")?;
     let (resource, volume) = find_own(os, &volume_id.unwrap_or_default())?;
-    must_be(
-        os,
-        resource,
-        volume,
-        if force == Some(true) { &["available", "in-use"] } else { &["available"] },
-    )?;
+    let statuses: &[&str] = if force == Some(true) { &["available", "in-use"] } else { &["available"] };
+    must_be(os, resource, volume, statuses)?;
+
     let annotations = Update { name: Some(name), description: Some(description), metadata }.change()?;
     plan(os, resource.id, annotations)?.snapshot(os).await
 }

@@ -54,14 +54,14 @@ fn ranking(survey: &Survey) -> Html {
             p { "The services with the least effort and risk come first." }
             div.wide { table {
                 tr { th { "Service" } th { "Path" } th { "Effort" } th { "Risk" } th { "Memory" } th { "Storage" } }
-                @for it in &survey.applications {
+                @for analysis in &survey.applications {
                     tr {
-                        td { a href={ "#" (it.name) } { (it.name) } }
-                        td { (it.title()) }
-                        td { (it.effort.word()) }
-                        td { (it.risk.word()) }
-                        td { (size(it.capacity.memory_mib)) }
-                        td { (size(it.capacity.storage_mib)) }
+                        td { a href={ "#" (analysis.name) } { (analysis.name) } }
+                        td { (analysis.title()) }
+                        td { (analysis.effort.word()) }
+                        td { (analysis.risk.word()) }
+                        td { (size(analysis.capacity.memory_mib)) }
+                        td { (size(analysis.capacity.storage_mib)) }
                     }
                 }
             } }
@@ -74,7 +74,7 @@ fn ranking(survey: &Survey) -> Html {
             p.quiet { (survey.capacity.basis) }
             @if !survey.skipped.is_empty() {
                 h3 { "Not analysed" }
-                ul { @for it in &survey.skipped { li { (it.package) ": " (it.error) } } }
+                ul { @for skipped in &survey.skipped { li { (skipped.package) ": " (skipped.error) } } }
             }
         }
     }
@@ -124,8 +124,13 @@ fn findings(heading: &str, findings: &[&Observation]) -> Html {
     html! {
         @if !findings.is_empty() {
             h3 { (heading) }
-            ul { @for it in findings {
-                li { strong { (it.subject.title()) ": " } (it.message) ". " (sentence(&it.advice)) br; code { (it.place()) } }
+            ul { @for finding in findings {
+                li {
+                    strong { (finding.subject.title()) ": " }
+                    (finding.message) ". " (sentence(&finding.advice))
+                    br;
+                    code { (finding.place()) }
+                }
             } }
         }
     }

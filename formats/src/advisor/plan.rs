@@ -32,10 +32,10 @@ pub struct Plan {
 impl Plan {
     /// Builds a plan. The paths of the package and the dump are absolute.
     pub fn new(analysis: &Analysis, package: &Path, dump: Option<&Path>) -> Self {
-        let word = |path: &Path| quoted(&path.to_string_lossy());
-        let dump = if analysis.database.is_some() { dump.map(word) } else { None };
+        let shell_word = |path: &Path| quoted(&path.to_string_lossy());
+        let dump = if analysis.database.is_some() { dump.map(shell_word) } else { None };
         if analysis.path == MigrationPath::Paas {
-            return paas(analysis, &word(package), dump.as_deref());
+            return paas(analysis, &shell_word(package), dump.as_deref());
         }
 
         let files = vec![
@@ -53,15 +53,14 @@ fn paas(analysis: &Analysis, package: &str, dump: Option<&str>) -> Plan {
     // `scp.toml` may only name files next to it.
     for (number, source) in (1..).zip(settings.overlays.values_mut()) {
         let name = format!("overlay-{number}");
-        copies.push((name.clone(), std::mem::replace(source, name.into())));
+        let original = std::mem::replace(source, PathBuf::from(&name));
+        copies.push((name, original));
     }
 
     let mut script = format!("{HEAD}{PRELUDE}\n");
-    if let Some(root) = settings
-        .runtime
-        .as_ref()
-        .and_then(|choice| choice.root.as_ref())
-        .filter(|root| scp_model::unit::root::Recipe::named(root.as_str()).is_none())
+    if let Some(choice) = &settings.runtime
+        && let Some(root) = &choice.root
+        && scp_model::unit::root::Recipe::named(root.as_str()).is_none()
     {
         script +=
             &format!("# First an administrator adds the runtime, once: scpctl app runtime add {root}\n");
@@ -96,11 +95,8 @@ fn has_unknown_engine(analysis: &Analysis) -> bool {
 }
 
 fn managed_database(analysis: &Analysis, name: &str) -> String {
-    let Some((database, engine)) =
-        analysis.database.as_ref().and_then(|database| Some((database, database.engine?.word())))
-    else {
-        return String::new();
-    };
+    let Some(database) = &analysis.database else { return String::new() };
+    let Some(engine) = database.engine.map(Engine::word) else { return String::new() };
 
     let storage = analysis.database_storage_mib >> 10;
     let mut script = format!(
@@ -153,7 +149,9 @@ fn vm_script(analysis: &Analysis, dump: Option<&str>) -> String {
     if analysis.path == MigrationPath::IaasDbaas
         && let Some(engine) = analysis.database.as_ref().and_then(|database| database.engine)
     {
-        script += &(managed_database(analysis, name) + &database_login(name, engine, dump) + "\n");
+        script += &managed_database(analysis, name);
+        script += &database_login(name, engine, dump);
+        script.push('\n');
         files = "package.tar.zst database.env";
     }
 

@@ -306,17 +306,17 @@ impl Findings {
         if let Some(position) = self.positions.get(&new.message) {
             let old = &mut self.all[*position];
             let count = old.count + new.count;
+            // The more severe finding sorts first, and then the one that is certain.
             if (new.severity, new.is_suspected) < (old.severity, old.is_suspected) {
                 *old = new;
             }
             old.count = count;
-        } else if self
-            .all
-            .iter()
-            .filter(|finding| (finding.subject, finding.severity) == (new.subject, new.severity))
-            .count()
-            < Self::MAX
-        {
+            return;
+        }
+
+        let is_alike =
+            |finding: &&Observation| finding.subject == new.subject && finding.severity == new.severity;
+        if self.all.iter().filter(is_alike).count() < Self::MAX {
             self.positions.insert(new.message.clone(), self.all.len());
             self.all.push(new);
         } else {
@@ -337,10 +337,14 @@ impl Findings {
 
 /// Formats a size, such as `1.5 GiB`.
 pub(super) fn size(mib: u64) -> String {
-    match (mib >> 10, (mib % 1024) * 10 / 1024) {
-        (0, _) => format!("{mib} MiB"),
-        (whole, 0) => format!("{whole} GiB"),
-        (whole, tenths) => format!("{whole}.{tenths} GiB"),
+    let gib = mib / 1024;
+    let tenths = (mib % 1024) * 10 / 1024;
+    if gib == 0 {
+        format!("{mib} MiB")
+    } else if tenths == 0 {
+        format!("{gib} GiB")
+    } else {
+        format!("{gib}.{tenths} GiB")
     }
 }
 

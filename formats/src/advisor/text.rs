@@ -48,15 +48,12 @@ impl Analysis {
         let mut lines = vec![format!("{}: {}", self.name, self.title()), self.path.meaning().to_owned()];
         lines.extend(self.reasons.iter().map(|reason| format!("  - {reason}")));
 
-        let risks = Some(self.risks().join(", ")).filter(|risks| !risks.is_empty());
+        let risks = self.risks().join(", ");
+        let risks = if risks.is_empty() { risks } else { format!("({risks})") };
         lines.extend([
             String::new(),
             format!("Effort:   {}", self.effort.word()),
-            format!(
-                "Risk:     {} {}",
-                self.risk.word(),
-                risks.map(|risks| format!("({risks})")).unwrap_or_default()
-            ),
+            format!("Risk:     {} {risks}", self.risk.word()),
             format!("Capacity: {}", self.capacity.summary()),
             format!("          {}", self.capacity.basis),
         ]);
@@ -97,6 +94,18 @@ fn add_group(subject: Subject, findings: &[&Observation], shown_max: usize, line
     }
 }
 
+/// Returns a line for each row, with two spaces after the widest cell of each column.
+fn align_columns<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> Vec<String> {
+    let mut lines = vec![String::new(); rows.len()];
+    for column in 0..COLUMNS {
+        let width = rows.iter().map(|row| row[column].len()).max().unwrap_or_default() + 2;
+        for (line, row) in lines.iter_mut().zip(rows) {
+            line.push_str(&format!("{:width$}", row[column]));
+        }
+    }
+    lines
+}
+
 impl Survey {
     pub fn to_text(&self) -> String {
         let mut rows = vec![
@@ -118,22 +127,16 @@ impl Survey {
             ]
         }));
 
-        let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or_default() + 2;
-        let line = |row: &[String; 9]| {
-            (0..).zip(row).map(|(column, cell)| format!("{cell:0$}", width(column))).collect()
-        };
-        let mut lines: Vec<String> = rows.iter().map(line).collect();
+        let mut lines = align_columns(&rows);
         lines.extend([
             String::new(),
             format!("Together: {}.", self.capacity.summary()),
             self.capacity.basis.clone(),
         ]);
 
-        lines.extend(
-            self.skipped
-                .iter()
-                .map(|skipped| format!("Not analysed: {}: {}", skipped.package, skipped.error)),
-        );
+        for skipped in &self.skipped {
+            lines.push(format!("Not analysed: {}: {}", skipped.package, skipped.error));
+        }
         joined(&lines)
     }
 }

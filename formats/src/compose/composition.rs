@@ -104,6 +104,7 @@ impl Prepared {
         let read_file = |file: &str| self.project_file(file);
         let mut project = super::read(&read_file, name, options)?;
         let databases = project.replace_databases(options, before, &|path| self.has_files(path), &read_file);
+
         let recorded_web = match before {
             Some(before) if !options.reset => before.stated.get(WEB_KEY),
             _ => None,
@@ -129,9 +130,12 @@ impl Prepared {
         let is_needed = |name: &str| {
             mounted.iter().any(|source| path::is_within(name, source) || path::is_within(source, name))
         };
-        self.warnings.extend(self.package.select(self.folder.as_deref(), &is_needed)?);
+        let warnings = self.package.select(self.folder.as_deref(), &is_needed)?;
+        self.warnings.extend(warnings);
+        for file in &self.local_files {
+            self.package.omit_local(file);
+        }
 
-        self.local_files.iter().for_each(|file| self.package.omit_local(file));
         project.check_mounted(&self.package);
         self.sources.append(&mut project.sources);
         self.composition = Some(Composition { databases, closed_paths, record, ..project.finish() });
@@ -209,7 +213,7 @@ impl Project {
     }
 
     fn finish(mut self) -> Composition {
-        let mut all = Composition::default();
+        let mut composition = Composition::default();
         for (name, service) in self.services {
             let mut spec = service.spec;
             if let Some(image) = &mut spec.image {
@@ -226,13 +230,16 @@ impl Project {
                 self.report.note(&service.place, message);
             }
 
-            all.env.extend(service.env.into_iter().map(|(key, value)| (format!("{name}/{key}"), value)));
-            all.env.extend(spec.conceal_arguments(&name));
-            all.services.insert(name, spec);
+            composition
+                .env
+                .extend(service.env.into_iter().map(|(key, value)| (format!("{name}/{key}"), value)));
+            let concealed = spec.conceal_arguments(&name);
+            composition.env.extend(concealed);
+            composition.services.insert(name, spec);
         }
 
-        all.findings = self.report.findings;
-        all.findings.sort_by_key(|finding| (finding.file.clone(), finding.line));
-        all
+        composition.findings = self.report.findings;
+        composition.findings.sort_by_key(|finding| (finding.file.clone(), finding.line));
+        composition
     }
 }

@@ -111,7 +111,7 @@ pub fn read(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions) -> Re
     reader.declarations(&mut top);
 
     let mut services = BTreeMap::new();
-    for (name, place, keys) in reader.active(top.remove("services"), options) {
+    for (name, place, keys) in reader.active_services(top.remove("services"), options) {
         if services.len() == SERVICES_MAX {
             reader.report.refuse(&place, texts::there_more_than_services(&SERVICES_MAX), texts::split_file());
             break;
@@ -176,10 +176,12 @@ impl Reader<'_> {
             self.report.refuse(&root.place, texts::variable_compose_file_names_other(), remedy);
         }
 
-        let has_default = listed.is_none() && FILES.contains(&main);
-        for file in OVERRIDES {
-            if has_default && overrides.is_empty() && (self.read_file)(file)?.is_some() {
-                overrides.push(file.to_owned());
+        if overrides.is_empty() && listed.is_none() && FILES.contains(&main) {
+            for file in OVERRIDES {
+                if (self.read_file)(file)?.is_some() {
+                    overrides.push(file.to_owned());
+                    break;
+                }
             }
         }
 
@@ -198,7 +200,11 @@ impl Reader<'_> {
         Ok(root)
     }
 
-    fn active(&mut self, services: Option<Node>, options: &ComposeOptions) -> Vec<(String, Place, Map)> {
+    fn active_services(
+        &mut self,
+        services: Option<Node>,
+        options: &ComposeOptions,
+    ) -> Vec<(String, Place, Map)> {
         let mut wanted: BTreeSet<&str> = options.profiles.iter().map(String::as_str).collect();
         if wanted.is_empty()
             && let Some(listed) = self.variables.get("COMPOSE_PROFILES")

@@ -23,6 +23,12 @@ fn mount(kind: &str, source: &str) -> AppServiceMount {
 
 impl Reader<'_> {
     pub(super) fn declarations(&mut self, top: &mut Map) {
+        self.declare_volumes(top);
+        self.declare_networks(top);
+        self.declare_files(top);
+    }
+
+    fn declare_volumes(&mut self, top: &mut Map) {
         let report = &mut self.report;
         let mut names = BTreeMap::new();
         for (name, node) in report.map(top.remove("volumes")) {
@@ -31,10 +37,11 @@ impl Reader<'_> {
                 report.expected(&node.place, texts::volume_name_with_letters_digits());
             }
 
-            if let Some(other) =
-                node.text_of("name").and_then(|text| names.insert(text.to_owned(), name.clone()))
-            {
-                report.refuse(&node.place, texts::has_same_name_as(&other), texts::use_only_one_two());
+            if let Some(explicit_name) = node.text_of("name") {
+                let earlier = names.insert(explicit_name.to_owned(), name.clone());
+                if let Some(other) = earlier {
+                    report.refuse(&node.place, texts::has_same_name_as(&other), texts::use_only_one_two());
+                }
             }
 
             let mut keys = report.map(Some(node));
@@ -42,16 +49,25 @@ impl Reader<'_> {
             report.remaining(keys, keys::VOLUME);
             self.volumes.insert(name);
         }
+    }
 
+    fn declare_networks(&mut self, top: &mut Map) {
+        let report = &mut self.report;
         for (key, node) in report.map(top.remove("networks")) {
             let mut keys = report.map(Some(node));
             if report.flag(keys.remove("internal")) == Some(true) {
                 self.internal_networks.insert(key.clone());
             }
-            self.networks.extend(report.text(keys.remove("name")).map(|name| (key, name)));
+            if let Some(name) = report.text(keys.remove("name")) {
+                self.networks.insert(key, name);
+            }
             report.remaining(keys, keys::NETWORK);
         }
+    }
 
+    /// Reads the declarations of secrets and configs.
+    fn declare_files(&mut self, top: &mut Map) {
+        let report = &mut self.report;
         if let Some(node) = top.get("secrets") {
             let message = texts::their_files_stored_in_package();
             report.warn(&node.place, message, texts::prefer_variables_if_images_take());
@@ -61,8 +77,11 @@ impl Reader<'_> {
             for (name, node) in report.map(top.remove(kind)) {
                 let mut keys = report.map(Some(node));
                 let file = report.text(keys.remove("file")).and_then(|text| path::normalise(&text).ok());
-                let file = file.filter(|file| matches!((self.read_file)(file), Ok(Some(_))));
-                self.files.extend(file.map(|file| (format!("{kind}/{name}"), file)));
+                if let Some(file) = file
+                    && matches!((self.read_file)(&file), Ok(Some(_)))
+                {
+                    self.files.insert(format!("{kind}/{name}"), file);
+                }
                 report.remaining(keys, keys::FILE);
             }
         }
@@ -108,7 +127,9 @@ impl Reader<'_> {
 
         let mut mounts = BTreeMap::new();
         for (target, (place, mount)) in last {
-            mounts.extend(self.checked(&target, mount, &place).map(|mount| (target, mount)));
+            if let Some(mount) = self.check_mount(&target, mount, &place) {
+                mounts.insert(target, mount);
+            }
         }
         mounts
     }
@@ -176,7 +197,13 @@ impl Reader<'_> {
         Some((target, AppServiceMount { read_only: true, ..mount(BIND, file) }))
     }
 
-    fn checked(&mut self, target: &str, mount: AppServiceMount, place: &Place) -> Option<AppServiceMount> {
+    /// Returns the mount as a push sends it, or reports why it is ignored or refused.
+    fn check_mount(
+        &mut self,
+        target: &str,
+        mount: AppServiceMount,
+        place: &Place,
+    ) -> Option<AppServiceMount> {
         let report = &mut self.report;
         let source = mount.source.as_str();
         let is_system = ["/proc", "/sys", "/dev"].iter().any(|reserved| path::is_within(target, reserved));
@@ -184,19 +211,25 @@ impl Reader<'_> {
 
         let inside =
             if !source.is_empty() && !source.starts_with('~') { path::normalise(source).ok() } else { None };
+        let kind = mount.kind.as_str();
+
+        // The sandbox provides some targets itself.
+        if kind == BIND && inside.is_none() && matches!(target, "/etc/localtime" | "/etc/timezone") {
+            report.note(place, texts::ignored_because(&texts::each_service_has_time_zone()));
+            return None;
+        }
+        if kind == TMPFS && (is_run || target == "/dev/shm") {
+            report.note(place, texts::ignored_because_temporary_in_every(&target));
+            return None;
+        }
+        if is_system || is_run {
+            let remedy = texts::remove_if_service_works_without();
+            report.refuse(place, texts::nothing_can_be_mounted_at(&target), remedy);
+            return None;
+        }
+
         let volume = source.split('/').next().unwrap_or_default();
-        match (mount.kind.as_str(), inside) {
-            (BIND, None) if matches!(target, "/etc/localtime" | "/etc/timezone") => {
-                report.note(place, texts::ignored_because(&texts::each_service_has_time_zone()));
-            }
-            (TMPFS, _) if is_run || target == "/dev/shm" => {
-                report.note(place, texts::ignored_because_temporary_in_every(&target));
-            }
-            _ if is_system || is_run => report.refuse(
-                place,
-                texts::nothing_can_be_mounted_at(&target),
-                texts::remove_if_service_works_without(),
-            ),
+        match (kind, inside) {
             (TMPFS, _) => return Some(AppServiceMount { source: String::new(), ..mount }),
             (VOLUME, Some(source)) if self.volumes.contains(volume) => {
                 return Some(AppServiceMount { source, ..mount });

@@ -51,7 +51,9 @@ impl Report {
         };
         if let Some(at) = self.findings.iter().position(is_same) {
             let old = &mut self.findings[at];
-            old.count += usize::from(old.line != line);
+            if old.line != line {
+                old.count += 1;
+            }
         } else if self.findings.iter().filter(|finding| finding.severity == severity).count() < FINDINGS_MAX {
             self.findings.push(Observation {
                 subject: Subject::Settings,

@@ -24,20 +24,20 @@ struct Scope<'a> {
 impl Reader<'_> {
     pub(super) fn load_variables(&mut self, options: &ComposeOptions) -> Result<()> {
         self.variables.clone_from(&options.variables);
-        let mut all = Variables::new();
+        let mut loaded = Variables::new();
         let none = Variables::new();
         if options.env_files.is_empty()
             && let Some(text) = self.optional_file(".env")?
         {
-            self.dotenv(".env", &text, &none, &mut all);
+            self.dotenv(".env", &text, &none, &mut loaded);
         }
 
         for file in &options.env_files {
             let text = self.file(file)?;
-            self.dotenv(file, &text, &none, &mut all);
+            self.dotenv(file, &text, &none, &mut loaded);
         }
-        all.append(&mut self.variables);
-        self.variables = all;
+        loaded.append(&mut self.variables);
+        self.variables = loaded;
         Ok(())
     }
 
@@ -57,16 +57,13 @@ impl Reader<'_> {
             result += before;
             let length = name_length(after);
             if let Some(inside) = after.strip_prefix('{') {
-                let end = if depth < DEPTH_MAX { closing_brace(inside) } else { None };
-                let Some((end, value)) =
-                    end.and_then(|end| Some((end, self.braced(&inside[..end], scope, depth)?)))
-                else {
+                let Some((value, remaining)) = self.split_braced(inside, scope, depth) else {
                     self.report
                         .expected(scope.place, texts::or_or_for_dollar_sign(&"{NAME}", &"{NAME:-default}"));
                     return result;
                 };
                 result += &value;
-                rest = &inside[end + 1..];
+                rest = remaining;
             } else if length > 0 {
                 match self.lookup(&after[..length], scope) {
                     Some(value) => result += &value,
@@ -87,6 +84,22 @@ impl Reader<'_> {
         result + rest
     }
 
+    /// Takes the text after a `${`. Returns the substitution's value and the text after its closing brace, or
+    /// `None` if it is malformed or nested too deeply.
+    fn split_braced<'t>(
+        &mut self,
+        text: &'t str,
+        scope: &Scope<'_>,
+        depth: usize,
+    ) -> Option<(String, &'t str)> {
+        if depth >= DEPTH_MAX {
+            return None;
+        }
+        let end = closing_brace(text)?;
+        let value = self.braced(&text[..end], scope, depth)?;
+        Some((value, &text[end + 1..]))
+    }
+
     /// The value of `${inside}`, or `None` if it is malformed.
     fn braced(&mut self, inside: &str, scope: &Scope<'_>, depth: usize) -> Option<String> {
         let (name, rest) = inside.split_at(name_length(inside));
@@ -94,6 +107,7 @@ impl Reader<'_> {
             return None;
         }
 
+        // With a colon, as in `${NAME:-default}`, an empty variable counts as unset.
         let value = self.lookup(name, scope).filter(|value| !(value.is_empty() && rest.starts_with(':')));
         let place = Place { key: "".into(), ..scope.place.clone() };
         if rest.is_empty() {
@@ -147,9 +161,9 @@ impl Reader<'_> {
         self.lookup(name, &Scope { place, lower: &[] })
     }
 
-    /// Adds the variables of a dotenv file to `all`. A `$NAME` in a value is looked up in the project's
-    /// variables, then in `stated`, then in `all`.
-    pub(super) fn dotenv(&mut self, file: &str, text: &str, stated: &Variables, all: &mut Variables) {
+    /// Adds the variables of a dotenv file to `loaded`. A `$NAME` in a value is looked up in the project's
+    /// variables, then in `stated`, then in `loaded`.
+    pub(super) fn dotenv(&mut self, file: &str, text: &str, stated: &Variables, loaded: &mut Variables) {
         let mut rest = text;
         let mut place = Place { file: file.into(), line: 1, key: "".into() };
         let mut later_lines = text;
@@ -170,19 +184,20 @@ impl Reader<'_> {
                     return;
                 }
 
-                let scope = Scope { place: &place, lower: &[stated, &*all] };
-                let value = match end.map(|end| template(&rest[end + 1..])) {
-                    None => self.lookup(name, &scope),
-                    Some(Some((template, after))) => {
-                        next = after;
-                        Some(self.substitute(&template, &scope, 0))
-                    }
-                    Some(None) => {
+                let scope = Scope { place: &place, lower: &[stated, &*loaded] };
+                let value = if let Some(end) = end {
+                    let Some((template, after)) = split_template(&rest[end + 1..]) else {
                         self.report.expected(&place, texts::closing_quotation_mark());
                         return;
-                    }
+                    };
+                    next = after;
+                    Some(self.substitute(&template, &scope, 0))
+                } else {
+                    self.lookup(name, &scope)
                 };
-                all.extend(value.map(|value| (name.to_owned(), value)));
+                if let Some(value) = value {
+                    loaded.insert(name.to_owned(), value);
+                }
             }
 
             place.line += line_at(rest, rest.len() - next.len()) - 1;
@@ -205,16 +220,22 @@ fn name_length(text: &str) -> usize {
 /// Finds the brace that closes one opened just before `text`, or else the last closing brace.
 fn closing_brace(text: &str) -> Option<usize> {
     let mut open = 1;
-    let matching = text.bytes().position(|byte| {
-        open += i32::from(byte == b'{') - i32::from(byte == b'}');
-        open == 0
-    });
-    matching.or_else(|| text.rfind('}'))
+    for (offset, byte) in text.bytes().enumerate() {
+        match byte {
+            b'{' => open += 1,
+            b'}' => open -= 1,
+            _ => {}
+        }
+        if open == 0 {
+            return Some(offset);
+        }
+    }
+    text.rfind('}')
 }
 
 /// Splits a dotenv value off the start of `text`. Returns the value, with each literal `$` escaped as `$$`,
 /// and the remaining text. Returns `None` if a quote is not closed.
-fn template(text: &str) -> Option<(String, &str)> {
+fn split_template(text: &str) -> Option<(String, &str)> {
     let text = text.trim_start_matches([' ', '\t']);
     let mut characters = text.chars();
     let Some(quote) = characters.next().filter(|c| ['"', '\''].contains(c)) else {
@@ -230,8 +251,8 @@ fn template(text: &str) -> Option<(String, &str)> {
             '\\' => match characters.next()? {
                 c if c == quote => value.push(c),
                 '$' if quote == '"' => value += "$$",
-                c => match "abfnrtv\\".find(c) {
-                    Some(at) if quote == '"' => value.push(char::from(b"\x07\x08\x0c\n\r\t\x0b\\"[at])),
+                c => match unescape(c) {
+                    Some(unescaped) if quote == '"' => value.push(unescaped),
                     _ => value.extend(['\\', c]),
                 },
             },
@@ -239,5 +260,21 @@ fn template(text: &str) -> Option<(String, &str)> {
         }
     }
 
-    Some((if quote == '"' { value } else { value.replace('$', "$$") }, characters.as_str()))
+    let template = if quote == '"' { value } else { value.replace('$', "$$") };
+    Some((template, characters.as_str()))
+}
+
+/// The character that a backslash followed by `letter` stands for between double quotes.
+fn unescape(letter: char) -> Option<char> {
+    match letter {
+        'a' => Some('\x07'),
+        'b' => Some('\x08'),
+        'f' => Some('\x0c'),
+        'n' => Some('\n'),
+        'r' => Some('\r'),
+        't' => Some('\t'),
+        'v' => Some('\x0b'),
+        '\\' => Some('\\'),
+        _ => None,
+    }
 }

@@ -51,12 +51,15 @@ fn check_anchors(file: &str, text: &str) -> Result<()> {
     let mut defined = BTreeSet::new();
     let mut redefined = BTreeMap::new();
     for (number, line) in (1..).zip(text.lines()) {
-        for word in line.split([' ', '\t', ',', '[', ']', '{', '}']).take_while(|word| !word.starts_with('#'))
-        {
-            if let Some(name) =
-                word.strip_prefix('&').filter(|anchor| !anchor.is_empty() && !defined.insert(*anchor))
+        let words = line.split([' ', '\t', ',', '[', ']', '{', '}']);
+        for word in words.take_while(|word| !word.starts_with('#')) {
+            if let Some(anchor) = word.strip_prefix('&')
+                && !anchor.is_empty()
             {
-                redefined.insert(name, number);
+                let is_new = defined.insert(anchor);
+                if !is_new {
+                    redefined.insert(anchor, number);
+                }
             } else if let Some(number) = word.strip_prefix('*').and_then(|anchor| redefined.get(anchor)) {
                 return Err(config::at_line(file, *number, texts::anchor_defined_twice_rename()));
             }
@@ -142,6 +145,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
             map.insert(key, Node { place, ..node });
         }
 
+        // YAML's merge key adds the entries of other mappings, unless this one has them.
         for base in map.remove("<<").map(Node::into_items).unwrap_or_default() {
             let Value::Map(base) = base.value else { return Err(de::Error::custom(texts::takes_mappings())) };
             for (key, node) in base {
@@ -202,25 +206,30 @@ impl Node {
         for service in services.values_mut() {
             let Value::Map(keys) = &mut service.value else { continue };
             for (key, node) in keys {
-                node.value = match (key.as_str(), std::mem::replace(&mut node.value, Value::Null)) {
-                    ("env_file" | "tmpfs", text @ Value::Text(_)) => {
-                        Value::List(vec![Self::new(node.place.clone(), text)])
-                    }
-                    ("extra_hosts", Value::Map(hosts)) => {
-                        let items = hosts
-                            .into_iter()
-                            .flat_map(|(host, addresses)| Self::host_items(&host, addresses));
-                        Value::List(items.collect())
-                    }
-                    ("environment" | "depends_on" | "networks" | "labels", Value::List(items))
-                        if items.iter().all(|item| item.text().is_some()) =>
-                    {
-                        Value::Map(items.iter().map(Self::entry).collect())
-                    }
-                    (_, value) => value,
-                };
+                node.expand_short_form(key);
             }
         }
+    }
+
+    /// Normalises this node, which is the value of a service's `key`.
+    fn expand_short_form(&mut self, key: &str) {
+        let value = std::mem::replace(&mut self.value, Value::Null);
+        self.value = match (key, value) {
+            ("env_file" | "tmpfs", text @ Value::Text(_)) => {
+                Value::List(vec![Self::new(self.place.clone(), text)])
+            }
+            ("extra_hosts", Value::Map(hosts)) => {
+                let items =
+                    hosts.into_iter().flat_map(|(host, addresses)| Self::host_items(&host, addresses));
+                Value::List(items.collect())
+            }
+            ("environment" | "depends_on" | "networks" | "labels", Value::List(items))
+                if items.iter().all(|item| item.text().is_some()) =>
+            {
+                Value::Map(items.iter().map(Self::entry).collect())
+            }
+            (_, value) => value,
+        };
     }
 
     /// The items `NAME=ADDRESS` for an entry of `extra_hosts`.
@@ -264,9 +273,10 @@ impl Node {
             (Value::List(lower), Value::List(items)) => lower.extend(items),
             (Value::Map(lower), Value::Map(entries)) => {
                 for (key, node) in entries {
-                    match lower.get_mut(&key) {
-                        Some(old) if !is_environment => old.merge_at(depth + 1, node),
-                        _ => _ = lower.insert(key, node),
+                    if !is_environment && let Some(old) = lower.get_mut(&key) {
+                        old.merge_at(depth + 1, node);
+                    } else {
+                        lower.insert(key, node);
                     }
                 }
             }
@@ -275,14 +285,15 @@ impl Node {
     }
 
     pub fn remove_resets(&mut self) {
-        let stays = |node: &mut Self| {
-            node.remove_resets();
-            node.tag != Some(Tag::Reset)
-        };
-
         match &mut self.value {
-            Value::Map(map) => map.retain(|_, node| stays(node)),
-            Value::List(items) => items.retain_mut(stays),
+            Value::Map(map) => {
+                map.retain(|_, node| node.tag != Some(Tag::Reset));
+                map.values_mut().for_each(Self::remove_resets);
+            }
+            Value::List(items) => {
+                items.retain(|item| item.tag != Some(Tag::Reset));
+                items.iter_mut().for_each(Self::remove_resets);
+            }
             Value::Null | Value::Text(_) => {}
         }
     }

@@ -22,8 +22,8 @@ pub fn parse_dotenv(file: &str, text: &str) -> Result<Parsed> {
         if !first.trim().is_empty() && !first.trim_start().starts_with('#') {
             let invalid = |fault: &str| at_line(file, line, fault);
             let (key, _) = first.split_once('=').ok_or_else(|| invalid("it is not KEY=VALUE"))?;
-            let (value, quote);
-            (value, quote, next) = split_value(&rest[key.len() + 1..]).map_err(invalid)?;
+            let (value, quote, later_lines) = split_value(&rest[key.len() + 1..]).map_err(invalid)?;
+            next = later_lines;
 
             let key = key.trim().strip_prefix("export ").unwrap_or(key).trim();
             let (value, doubt) = expand(value, quote, &parsed.settings.env);
@@ -32,7 +32,9 @@ pub fn parse_dotenv(file: &str, text: &str) -> Result<Parsed> {
                 return Err(invalid("the values exceed 1 MiB together"));
             }
 
-            parsed.warnings.extend(doubt.map(|doubt| invalid(&format!("{key}: {doubt}")).message));
+            if let Some(doubt) = doubt {
+                parsed.warnings.push(invalid(&format!("{key}: {doubt}")).message);
+            }
             parsed.settings.env.insert(key.to_owned(), value);
         }
 
@@ -54,19 +56,24 @@ fn split_value(text: &str) -> std::result::Result<(&str, Option<char>, &str), &'
     };
 
     let inside = &start[1..];
-    let mut is_escaped = false;
-    let is_end = |c: char| {
-        let is_end = c == quote && !is_escaped;
-        is_escaped = quote == '"' && c == '\\' && !is_escaped;
-        is_end
-    };
-
-    let end = inside.find(is_end).ok_or("its quotation mark is never closed")?;
+    let end = closing_quote(inside, quote).ok_or("its quotation mark is never closed")?;
     let (tail, rest) = inside[end + 1..].split_once('\n').unwrap_or((&inside[end + 1..], ""));
     match tail.trim().chars().next() {
         None | Some('#') => Ok((&inside[..end], Some(quote), rest)),
         Some(_) => Err("text follows the closing quotation mark. Within double quotes, write \\\" for one"),
     }
+}
+
+/// Finds the quote that ends a value. A backslash escapes only between double quotes.
+fn closing_quote(text: &str, quote: char) -> Option<usize> {
+    let mut is_escaped = false;
+    for (offset, c) in text.char_indices() {
+        if c == quote && !is_escaped {
+            return Some(offset);
+        }
+        is_escaped = quote == '"' && c == '\\' && !is_escaped;
+    }
+    None
 }
 
 /// Expands the variables in a value. Also returns a warning if other dotenv parsers would give a different
@@ -90,10 +97,14 @@ fn expand(
             [b'\\', b'r', ..] if quote.is_some() => ("\r", 2),
             [b'\\', b't', ..] if quote.is_some() => ("\t", 2),
             [b'\\', b'\\' | b'"' | b'$', ..] if quote.is_some() => (&rest[1..2], 2),
-            [b'$', b'{', ..] => reference(rest, known).unwrap_or_else(|| {
-                doubt = Some("its ${…} names no variable of an earlier line, and is stored as it is written");
-                ("$", 1)
-            }),
+            [b'$', b'{', ..] => match reference(rest, known) {
+                Some(expansion) => expansion,
+                None => {
+                    doubt =
+                        Some("its ${…} names no variable of an earlier line, and is stored as it is written");
+                    ("$", 1)
+                }
+            },
             [b'$', ..] => {
                 let name = rest[1..].split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next();
                 if name.is_some_and(|name| known.contains_key(name)) {
@@ -123,7 +134,7 @@ fn reference<'a>(text: &'a str, known: &'a BTreeMap<String, String>) -> Option<(
         }
         None => known.get(inside)?,
     };
-    Some((value, inside.len() + 3))
+    Some((value, "${".len() + inside.len() + "}".len()))
 }
 
 /// Returns a variable's value from a file's text. A single line loses its line break. Several lines stay as

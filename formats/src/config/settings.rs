@@ -186,24 +186,26 @@ impl Settings {
     /// Filters the specified settings that the city records for later pushes: each is removed unless `keep` returns true for its
     /// key. Settings that the application itself stores, such as its memory and its variables, are not affected.
     pub(crate) fn retain_recorded(&mut self, mut keep: impl FnMut(&str) -> bool) {
-        fn one<T>(key: &str, value: &mut Option<T>, keep: &mut impl FnMut(&str) -> bool) {
-            value.take_if(|_| !keep(key));
+        fn retain<T>(key: &str, value: &mut Option<T>, keep: &mut impl FnMut(&str) -> bool) {
+            if value.is_some() && !keep(key) {
+                *value = None;
+            }
         }
 
-        one("runtime", &mut self.runtime, &mut keep);
-        one("packages", &mut self.packages, &mut keep);
-        one("command", &mut self.command, &mut keep);
-        one("build", &mut self.build, &mut keep);
-        one("release", &mut self.release, &mut keep);
-        one("document_root", &mut self.document_root, &mut keep);
-        one("prefix", &mut self.prefix, &mut keep);
+        retain("runtime", &mut self.runtime, &mut keep);
+        retain("packages", &mut self.packages, &mut keep);
+        retain("command", &mut self.command, &mut keep);
+        retain("build", &mut self.build, &mut keep);
+        retain("release", &mut self.release, &mut keep);
+        retain("document_root", &mut self.document_root, &mut keep);
+        retain("prefix", &mut self.prefix, &mut keep);
 
-        one("health", &mut self.health, &mut keep);
-        one("health_timeout", &mut self.health_timeout_s, &mut keep);
-        one("inner_tls", &mut self.inner_tls, &mut keep);
-        one("writable", &mut self.writable, &mut keep);
-        one("allow_private", &mut self.allow_private, &mut keep);
-        one("shared", &mut self.shared, &mut keep);
+        retain("health", &mut self.health, &mut keep);
+        retain("health_timeout", &mut self.health_timeout_s, &mut keep);
+        retain("inner_tls", &mut self.inner_tls, &mut keep);
+        retain("writable", &mut self.writable, &mut keep);
+        retain("allow_private", &mut self.allow_private, &mut keep);
+        retain("shared", &mut self.shared, &mut keep);
         self.static_dirs.retain(|url, _| keep(&format!("static.{url}")));
         self.php.retain(|name, _| keep(&format!("php.{name}")));
     }
@@ -233,8 +235,8 @@ impl FromStr for RuntimeChoice {
 
     fn from_str(text: &str) -> std::result::Result<Self, String> {
         let word = text.trim().to_lowercase().replace([' ', '-', ':', '@'], "");
-        let (language, version) =
-            word.split_at(word.find(|c: char| c.is_ascii_digit()).unwrap_or(word.len()));
+        let version_start = word.find(|c: char| c.is_ascii_digit()).unwrap_or(word.len());
+        let (language, version) = word.split_at(version_start);
         let runtime = match language {
             "nodejs" => Some(Runtime::Node),
             "docker" => Some(Runtime::Oci),
@@ -257,10 +259,8 @@ impl FromStr for RuntimeChoice {
             (runtime, _) => {
                 let version =
                     if runtime == Runtime::Php && matches!(version, "7" | "74") { "7.4" } else { version };
-                Ok(Self {
-                    runtime,
-                    root: Some(Name::new(format!("{runtime}{version}")).map_err(|_| unknown())?),
-                })
+                let root = Name::new(format!("{runtime}{version}")).map_err(|_| unknown())?;
+                Ok(Self { runtime, root: Some(root) })
             }
         }
     }

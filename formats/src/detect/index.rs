@@ -44,7 +44,12 @@ impl<'a> Index<'a> {
         for name in source.list() {
             // The parent of "a/b/" is "a/b".
             let mut directory = path::parent(&name);
-            while !directory.is_empty() && index.directories.insert(directory.to_owned()) {
+            while !directory.is_empty() {
+                let is_new = index.directories.insert(directory.to_owned());
+                if !is_new {
+                    // Its ancestors were added with it.
+                    break;
+                }
                 directory = path::parent(directory);
             }
             if !name.ends_with('/') {

@@ -158,41 +158,41 @@ impl fmt::Display for Finding {
 /// runtime, the commands, the document root and Django's settings module.
 pub fn detect(files: &dyn Files, stated: &Settings) -> Result<Detection> {
     let index = Index::new(files);
-    let mut found = Detection::default();
-    let runtime = runtime::choose(&index, stated, &mut found)?;
-    found.settings.runtime = Some(runtime.into());
+    let mut detection = Detection::default();
+    let runtime = runtime::choose(&index, stated, &mut detection)?;
+    detection.settings.runtime = Some(runtime.into());
 
     match runtime {
         Runtime::Php | Runtime::Static => {
-            let detected = runtime::document_root(&index, runtime, &mut found);
+            let detected = runtime::document_root(&index, runtime, &mut detection);
             let root = stated.document_root.clone().unwrap_or(detected);
-            htaccess::inspect(&index, &root, &mut found);
+            htaccess::inspect(&index, &root, &mut detection);
             if runtime == Runtime::Php {
-                let written = php::inspect(&index, stated, &root, &mut found);
-                shared::inspect(&index, written, &mut found);
-                php_ini::inspect(&index, &root, &mut found);
+                let written = php::inspect(&index, stated, &root, &mut detection);
+                shared::inspect(&index, written, &mut detection);
+                php_ini::inspect(&index, &root, &mut detection);
             }
         }
         Runtime::Python => {
-            let written = python::inspect(&index, stated, &mut found)?;
-            shared::inspect(&index, written, &mut found);
+            let written = python::inspect(&index, stated, &mut detection)?;
+            shared::inspect(&index, written, &mut detection);
         }
         Runtime::Node => {
-            let written = node::inspect(&index, stated, &mut found)?;
-            shared::inspect(&index, written, &mut found);
+            let written = node::inspect(&index, stated, &mut detection)?;
+            shared::inspect(&index, written, &mut detection);
         }
-        Runtime::Ruby => ruby::inspect(&index, stated, &mut found)?,
+        Runtime::Ruby => ruby::inspect(&index, stated, &mut detection)?,
         Runtime::Java => check_java(&index, stated)?,
-        Runtime::Oci => image::inspect(&index, &mut found),
+        Runtime::Oci => image::inspect(&index, &mut detection),
     }
 
-    found.requirement = requirement::find(&index, runtime);
-    buildpack::inspect(&index, runtime, stated, &mut found)?;
+    detection.requirement = requirement::find(&index, runtime);
+    buildpack::inspect(&index, runtime, stated, &mut detection)?;
 
-    let program = found.program(stated);
-    private::inspect(&index, &program, &mut found)?;
-    private::read_restrictions(&index, &program, &mut found);
-    Ok(found)
+    let program = detection.program(stated);
+    private::inspect(&index, &program, &mut detection)?;
+    private::read_restrictions(&index, &program, &mut detection);
+    Ok(detection)
 }
 
 pub(crate) fn kind(files: &dyn Files) -> Kind {
@@ -210,8 +210,10 @@ fn no_command(why: &Text, example: &str) -> Error {
 }
 
 fn check_java(index: &Index<'_>, stated: &Settings) -> Result<()> {
+    if has_command(stated) {
+        return Ok(());
+    }
     match runtime::kind(index).0 {
-        _ if has_command(stated) => Ok(()),
         Kind::War => Ok(()),
         Kind::Jar if runtime::has_main_class(index) => Ok(()),
         Kind::Jar => Err(Error::detection(texts::jar_cannot_be_started_meta())),

@@ -63,15 +63,19 @@ pub(super) fn candidate(index: &Index<'_>) -> Option<Candidate> {
     let manifest = manifest(index);
     let server = main_file(index, &manifest).filter(|file| listens(index, file));
     let has_server = SERVERS.iter().any(|name| manifest["dependencies"].get(name).is_some());
-    let strength = match start_script(&manifest) {
-        _ if server.is_some() => Strength::EntryPoint,
-        Some(_) if has_server => Strength::EntryPoint,
-        Some(_) => Strength::Code,
-        // Count an invalid `package.json` as Node.js, so that its error is reported instead of another
-        // runtime being chosen.
-        None if has_server || (index.has(FILE) && manifest.is_null()) => Strength::Code,
-        None if index.has(FILE) => Strength::Hint,
-        None => return None,
+    let has_start_script = start_script(&manifest).is_some();
+    // Count an invalid `package.json` as Node.js, so that its error is reported instead of another
+    // runtime being chosen.
+    let is_invalid = index.has(FILE) && manifest.is_null();
+
+    let strength = if server.is_some() || (has_start_script && has_server) {
+        Strength::EntryPoint
+    } else if has_start_script || has_server || is_invalid {
+        Strength::Code
+    } else if index.has(FILE) {
+        Strength::Hint
+    } else {
+        return None;
     };
 
     let file = if index.has(FILE) { FILE.to_owned() } else { server? };
@@ -94,7 +98,11 @@ pub(super) fn check_front_end(index: &Index<'_>, stated: &Settings) -> Result<()
     }
 }
 
-pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detection) -> Result<Vec<Written>> {
+pub(super) fn inspect(
+    index: &Index<'_>,
+    stated: &Settings,
+    detection: &mut Detection,
+) -> Result<Vec<Written>> {
     if index.has(FILE)
         && let Err(error) = serde_json::from_str::<Value>(&index.text(FILE))
     {
@@ -105,28 +113,28 @@ pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detectio
     let has_dependencies = manifest["dependencies"].as_object().is_some_and(|list| !list.is_empty());
     let is_installed = index.below("node_modules").next().is_some();
     if (has_dependencies || manifest["scripts"]["build"].is_string()) && !is_installed {
-        found.needs_build = true;
-        found.note(Topic::Dependencies, FILE, texts::package_has_no_node_modules());
+        detection.needs_build = true;
+        detection.note(Topic::Dependencies, FILE, texts::package_has_no_node_modules());
     }
 
-    let main = main_file(index, &manifest);
-    let (command, file) = match (manifest["scripts"]["start"].is_string(), &main) {
-        (true, Some(main)) if start_script(&manifest).is_none() && listens(index, main) => {
-            (format!("node {}", quoted(main)), main.as_str())
-        }
-        (true, _) => ("npm start".to_owned(), FILE),
-        (false, Some(main)) => (format!("node {}", quoted(main)), main.as_str()),
-        (false, None) if has_command(stated) => (String::new(), FILE),
-        (false, None) => {
-            let why = texts::there_neither_start_script_in(&FILE);
-            return Err(no_command(&why, "'node src/server.js'"));
-        }
-    };
-
-    if !command.is_empty() {
-        found.note(Topic::Command, file, texts::command_command(&command));
-        found.settings.command = Some(command);
+    let has_script = manifest["scripts"]["start"].is_string();
+    let is_watcher = has_script && start_script(&manifest).is_none();
+    // A start script takes precedence, unless it only watches files while the main file is a server.
+    let main = main_file(index, &manifest).filter(|main| !has_script || (is_watcher && listens(index, main)));
+    if let Some(main) = main {
+        set_command(detection, &main, format!("node {}", quoted(&main)));
+    } else if has_script {
+        set_command(detection, FILE, "npm start".to_owned());
+    } else if !has_command(stated) {
+        let why = texts::there_neither_start_script_in(&FILE);
+        return Err(no_command(&why, "'node src/server.js'"));
     }
 
     Ok(shared::upload_settings(index, &["js", "mjs", "cjs", "ts"]))
+}
+
+/// Sets the command, and notes `file` as its evidence.
+fn set_command(detection: &mut Detection, file: &str, command: String) {
+    detection.note(Topic::Command, file, texts::command_command(&command));
+    detection.settings.command = Some(command);
 }

@@ -164,16 +164,21 @@ async fn a_relays_tls_and_an_alerts_address_are_shown_without_secrets() {
 }
 
 #[tokio::test]
-async fn filters_match_a_part_of_a_name_in_any_case_and_only_a_whole_id() {
+async fn only_a_search_matches_a_part_of_a_name() {
     let city = FakeCity::new().await;
     let id = city.vm("intraweb").await;
 
-    for query in ["object=RaW".to_owned(), "user=EMB&object=web".to_owned(), format!("object={id}")] {
-        let found = entries(&city, "auditor", &query).await;
+    let by_id = format!("search={id}");
+    for query in ["search=RaW", "search=EMB%20web", "user=member&object=intraweb", by_id.as_str()] {
+        let found = entries(&city, "auditor", query).await;
         assert!(found.iter().any(|entry| entry.what == "create vm intraweb"), "{query}: {found:#?}");
         assert!(found.iter().all(|entry| entry.what.contains("intraweb")), "{query}: {found:#?}");
     }
-    assert!(entries(&city, "auditor", &format!("object={}", &id[..13])).await.is_empty());
+
+    let by_part_of_id = format!("search={}", &id[..13]);
+    for query in ["object=web", "object=INTRAWEB", "user=emb", by_part_of_id.as_str()] {
+        assert!(entries(&city, "auditor", query).await.is_empty(), "{query}");
+    }
 }
 
 #[tokio::test]

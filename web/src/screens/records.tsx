@@ -236,7 +236,7 @@ const Entries = ({ entries }: { entries: Api["AuditEntry"][] }) => (
 );
 
 function Audit({ siblings }: ScreenProps) {
-  const [filter, setFilter] = useState({ user: "", object: "", since: "", nodes: false });
+  const [filter, setFilter] = useState({ search: "", since: "", nodes: false });
   const change = (changed: Partial<typeof filter>) => setFilter({ ...filter, ...changed });
   // Operators can choose a project whose entries they may not read.
   const project = may.audit() || may.seeWorkloads(scope.get()) ? scope.get() : "";
@@ -248,8 +248,7 @@ function Audit({ siblings }: ScreenProps) {
     "audit",
     "export",
     file,
-    option("--user", filter.user),
-    option("--object", filter.object),
+    option("--search", filter.search),
     option("--since", filter.since),
     filter.nodes && "--nodes",
     inProject(query.project),
@@ -264,8 +263,7 @@ function Audit({ siblings }: ScreenProps) {
       </PageHeader>
       {siblings}
       <div class="toolbar">
-        <NameFilter label={t("User name")} onName={(user) => change({ user })} />
-        <NameFilter label={t("Object")} onName={(object) => change({ object })} />
+        <NameFilter label={t("Search")} onName={(search) => change({ search })} />
         <TimeFilter label={t("Since")} onTime={(since) => change({ since })} />
         <label class="check">
           <input type="checkbox" onChange={(it) => change({ nodes: it.currentTarget.checked })} />

@@ -105,7 +105,7 @@ async function cancelUpload(admin) {
 
 async function filterAudit(admin) {
   await admin.go("#/audit");
-  await admin.main.getByLabel("Object").fill("counter");
+  await admin.main.getByLabel("Search", { exact: true }).fill("counter");
   await admin.page.keyboard.press("Enter");
   await admin.settle();
   // The creation can be on an older page, because each read of the VM's console log is an entry too.

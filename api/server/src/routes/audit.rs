@@ -17,7 +17,7 @@ use scp_backend::{
     requests::{CheckAudit, GetOldestAuditTime, QUICK, SLOW},
 };
 use scp_client::signed::{self, Said};
-use scp_model::{Actor, NodeId, ProjectId, Rejection, Subject, Timestamp};
+use scp_model::{Actor, Command, NodeId, ProjectId, Rejection, Subject, Timestamp};
 use scp_state::State;
 
 use crate::{
@@ -40,6 +40,8 @@ struct AuditFilter {
     projects: Vec<ProjectId>,
     user: Option<String>,
     object: Option<String>,
+    /// In lower case.
+    search: Option<String>,
     nodes: bool,
 }
 
@@ -51,6 +53,7 @@ impl AuditFilter {
                 || concerned_projects(entry).iter().any(|project| self.projects.contains(project)))
             && self.user.as_deref().is_none_or(|user| is_by(entry, user))
             && self.object.as_deref().is_none_or(|object| is_about(entry, object))
+            && self.search.as_deref().is_none_or(|text| mentions(entry, text))
     }
 }
 
@@ -60,19 +63,30 @@ enum Purpose {
     Export,
 }
 
-/// A name matches by any part, and an id only as a whole. `object` is in lower case.
 fn is_about(entry: &AuditEntry, object: &str) -> bool {
-    let name = entry.note.name.as_ref();
-    name.is_some_and(|name| name.as_str().to_lowercase().contains(object))
-        || entry.note.subject.id() == object
+    entry.note.name.as_ref().is_some_and(|name| name.as_str() == object) || entry.note.subject.id() == object
 }
 
 fn is_by(entry: &AuditEntry, user: &str) -> bool {
-    let has_id = match entry.proposal.actor {
-        Actor::User(id, _) | Actor::Program { user: id, .. } => id.to_string() == user,
+    if let Command::RecordAttempt(record) = &entry.proposal.command
+        && record.who.as_deref() == Some(user)
+    {
+        return true;
+    }
+
+    match entry.proposal.actor {
+        Actor::User(id, _) | Actor::Program { user: id, .. } => {
+            entry.note.who.as_ref().is_some_and(|name| name.as_str() == user) || id.to_string() == user
+        }
         Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => false,
-    };
-    has_id || view::audit::who(entry).to_lowercase().contains(user)
+    }
+}
+
+/// Whether each word of `text` is a part of the user's or the object's name, or the whole id of either.
+fn mentions(entry: &AuditEntry, text: &str) -> bool {
+    let object = entry.note.name.as_ref().map_or("", |name| name.as_str());
+    let names = format!("{} {object}", view::audit::who(entry)).to_lowercase();
+    text.split_whitespace().all(|word| names.contains(word) || is_about(entry, word) || is_by(entry, word))
 }
 
 pub(crate) async fn list(call: Call, Params(query): Params<v1::AuditQuery>) -> Answer {
@@ -106,8 +120,9 @@ async fn search_entries(
     let ids: Vec<ProjectId> = projects.iter().map(|(id, _)| *id).collect();
     let wanted = AuditFilter {
         projects: ids.clone(),
-        user: query.user.as_deref().map(str::to_lowercase),
-        object: query.object.as_deref().map(str::to_lowercase),
+        user: query.user.clone(),
+        object: query.object.clone(),
+        search: query.search.as_deref().map(str::to_lowercase),
         nodes: query.nodes,
     };
 
@@ -208,8 +223,9 @@ fn describe_filter(call: &Call, query: &v1::AuditQuery, projects: &[(ProjectId, 
     let projects: Vec<_> = projects.iter().map(|(id, name)| format!("{name} ({id})")).collect();
     let conditions = [
         (!projects.is_empty()).then(|| format!("project {}", projects.join(" or "))),
-        query.user.as_ref().map(|user| format!("user contains {user}")),
-        query.object.as_ref().map(|object| format!("object contains {object}")),
+        query.user.as_ref().map(|user| format!("user {user}")),
+        query.object.as_ref().map(|object| format!("object {object}")),
+        query.search.as_ref().map(|text| format!("user or object contains {text}")),
         query.since.as_ref().map(|since| format!("since {since}")),
         query.before.map(|before| format!("before entry {before}")),
         (!query.nodes).then(|| "without what servers do automatically".to_owned()),

@@ -23,7 +23,7 @@ use crate::{
 #[derive(Debug, clap::Subcommand)]
 #[command(verbatim_doc_comment)]
 pub enum Command {
-    /// All users
+    /// All users; with --project, those who have a role in it
     #[command(visible_alias = "ls")]
     List(label::Filter),
     /// Set labels of a user, or remove them: team=water owner=
@@ -189,8 +189,15 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::List(label) => {
             let client = app.client().await?;
+            // A default project from the environment must not shorten the list of a script.
+            let is_named = std::env::args_os().any(|word| word.to_string_lossy().starts_with("--project"));
+            let project = if is_named { app.global.project.clone() } else { None };
             let users = app
-                .all(label.of(v1::ListQuery::default()), |query| client.list_users(query), |user| &user.name)
+                .all(
+                    label.of(v1::ListQuery { project, ..v1::ListQuery::default() }),
+                    |query| client.list_users(query),
+                    |user| &user.name,
+                )
                 .await?;
             app.out.data(&users, |users| rows(users))
         }

@@ -31,12 +31,15 @@ pub enum Command {
 /// Which entries.
 #[derive(Debug, clap::Args)]
 pub struct AuditFilter {
-    /// Only what users did whose name contains this text
+    /// Only what this user did
     #[arg(long, value_name = "USER")]
     user: Option<String>,
-    /// Only entries about objects whose name contains this text, or with this id
+    /// Only entries about the object with this name or id
     #[arg(long, value_name = "NAME")]
     object: Option<String>,
+    /// Only entries in which each of these words is a part of the user's or the object's name
+    #[arg(long, value_name = "TEXT")]
+    search: Option<String>,
     /// Only from then on: a day, or a time as in 2026-06-30T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<v1::Time>,
@@ -54,6 +57,7 @@ impl AuditFilter {
             project: app.global.project.clone(),
             user: self.user.clone(),
             object: self.object.clone(),
+            search: self.search.clone(),
             since: self.since.map(|time| time.to_string()),
             nodes: self.nodes,
             deleted: self.deleted,

@@ -117,7 +117,6 @@ export const texts = {
   "Select none": ["Limpar a seleção", "Quitar la selección", "Καμία επιλογή"],
   "Select this page": ["Selecionar esta página", "Seleccionar esta página", "Επιλογή της σελίδας"],
   "Select {name}": ["Selecionar {name}", "Seleccionar {name}", "Επιλογή: {name}"],
-  Object: ["Objeto", "Objeto", "Αντικείμενο"],
   Preferences: ["Preferências", "Preferencias", "Προτιμήσεις"],
   "Continue on {name}": ["Continuar em {name}", "Continuar en {name}", "Συνέχεια στον {name}"],
   "You log in again there. This page reconnects by itself.": [

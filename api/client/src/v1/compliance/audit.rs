@@ -19,12 +19,15 @@ pub struct AuditQuery {
     /// `project` means the deleted projects of that name, even if another project has the name now.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deleted: bool,
-    /// Only actions of this user (id, or a part of the user's name at that time, ignoring case).
+    /// Only actions of this user (id, or the user's name at that time).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// Only entries about this object (its id, or a part of its name at that time, ignoring case).
+    /// Only entries about this object (its id, or its name at that time).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object: Option<String>,
+    /// Only entries in which each of these words is a part of the user's or the object's name, ignoring case, or a whole id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub search: Option<String>,
     /// Only actions at or after this time (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,

@@ -32,6 +32,7 @@ mod named;
 mod option_names;
 mod output;
 mod quantity;
+mod question;
 mod sshkey;
 mod terminal;
 #[cfg(test)]

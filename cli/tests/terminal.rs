@@ -253,3 +253,33 @@ fn a_drain_says_what_would_be_lost_and_asks_where_somebody_is_there() {
     assert!(told.err.contains("LOST with everything on them"), "{told:#?}");
     assert_eq!(place.over_socket("node show n1 -o json").ok().json()["draining"], true);
 }
+
+#[test]
+fn a_question_shows_the_dry_run_and_no_changes_nothing() {
+    let place = with_vm_on_disk("ephemeral");
+    let before = place.over_socket("vm show web -o json").ok().json();
+    let mut terminal = Terminal::open();
+    let mut command = place.command();
+    command.arg("--socket").arg(place.socket()).args(["vm", "delete", "web", "--purge"]);
+
+    let mut child = terminal.start(command);
+    terminal.expect("web is deleted for good");
+    terminal.expect("Delete web? [y/N]");
+    terminal.type_keys(b"n\r");
+    assert_eq!(child.wait().unwrap().code(), Some(2));
+    assert_eq!(place.over_socket("vm show web -o json").ok().json()["phase"], before["phase"]);
+}
+
+#[test]
+fn a_refusal_replaces_the_question() {
+    let place = with_vm_on_disk("ephemeral");
+    let refused = place.over_socket("directory remove absent --yes");
+    let terminal = Terminal::open();
+    let mut command = place.command();
+    command.arg("--socket").arg(place.socket()).args(["directory", "remove", "absent"]);
+
+    // Nothing is typed, so a question would never end.
+    let mut child = terminal.start(command);
+    terminal.expect(refused.err.lines().next().unwrap());
+    assert_eq!(child.wait().unwrap().code(), Some(3));
+}

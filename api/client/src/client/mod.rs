@@ -22,6 +22,7 @@ mod local_calls;
 mod login;
 mod operations;
 mod project_export;
+mod recorder;
 mod resume;
 mod send;
 mod settings;

@@ -169,11 +169,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             test.failure.map_or(Ok(()), |failure| Err(CliError::failed(failure).remedy(remedy)))
         }
         Command::Remove { name, yes } => {
-            terminal::confirm(
-                &format!("Remove the directory {name}, disable its users and delete their API tokens?"),
-                *yes,
-            )?;
-            client.remove_login_directory(name).await?;
+            let question = format!("Remove the directory {name}?");
+            app.confirm_change(&question, *yes, async |client| client.remove_login_directory(name).await)
+                .await?;
             app.out.talk(format!("The directory {name} is removed."));
             Ok(())
         }

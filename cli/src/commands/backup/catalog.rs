@@ -13,7 +13,6 @@ use crate::{
     commands::{object::label, resource, vm::snapshot},
     error::Result,
     output::{ProjectNames, bytes, duration_ms, table},
-    terminal,
 };
 
 #[derive(Debug, clap::Args)]
@@ -164,9 +163,8 @@ fn point_rows(service: &ServiceBackups) -> String {
 }
 
 pub(super) async fn forget(order: &Forget, app: &App) -> Result<()> {
-    let client = app.client().await?;
     let Forget { kind, name, from, yes } = order;
-    terminal::confirm(&format!("Delete all backups of {kind} {name}? It can then never be restored."), *yes)?;
+    let question = format!("Delete all backups of {kind} {name}?");
     let request = BackupsForget {
         kind: kind.clone(),
         name: name.clone(),
@@ -174,7 +172,8 @@ pub(super) async fn forget(order: &Forget, app: &App) -> Result<()> {
         from: from.clone(),
     };
 
-    let forgotten = client.forget_backups(&request).await?;
+    let forgotten =
+        app.confirm_change(&question, *yes, async |client| client.forget_backups(&request).await).await?;
     app.out.talk("Data that is locked, or in the backup of another object, stays until it expires.");
     app.out
         .data(&forgotten, |forgotten| format!("Snapshots that are being deleted: {}\n", forgotten.snapshots))

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use scp_client::v1::{
-    BackupProtection, BackupTarget, BackupTargetAddress, BackupTargetList, BackupTargetRemoveQuery,
-    BackupTargetResult, BackupTargetRun, BackupTargetSet, Consistency, Time,
+use scp_client::{
+    client::Client,
+    v1::{
+        BackupProtection, BackupTarget, BackupTargetAddress, BackupTargetList, BackupTargetRemoveQuery,
+        BackupTargetResult, BackupTargetRun, BackupTargetSet, Consistency, Time,
+    },
 };
 use scp_model::backup::target::{BackupRetention, minute_of_week};
 use scp_workflow::wait::{LOOK, Progress, SLOW_WORK_S};
@@ -168,14 +171,20 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 }
             }
 
-            terminal::confirm(&format!("Stop all backups to {url}?"), *yes)?;
+            let question = format!("Stop all backups to {url}?");
+            let query = BackupTargetRemoveQuery { force: *force, consistency: None };
+            let remove = async |client: &Client| client.remove_backup_target(name, &query).await;
+            if deleting > 0 && !*force {
+                // The request follows the deletions, before which a dry run would refuse it.
+                terminal::confirm(&question, *yes)?;
+            } else {
+                app.confirm(&question, *yes, &remove).await?;
+            }
+
             if !*force {
                 await_deletions(name, app).await?;
             }
-
-            client
-                .remove_backup_target(name, &BackupTargetRemoveQuery { force: *force, consistency: None })
-                .await?;
+            remove(client).await?;
             app.out.talk(format!(
                 "The backups stay in {url}, and no longer expire. They remain listed: scpctl where"
             ));

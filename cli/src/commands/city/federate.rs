@@ -14,7 +14,6 @@ use crate::{
     error::{CliError, Result},
     files,
     output::{clean, fields, table},
-    terminal,
 };
 
 /// Maximum size of a treaty, which is a page of text with two certificates.
@@ -167,8 +166,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Suspend { city } => suspend(app, city, true).await,
         Command::Resume { city } => suspend(app, city, false).await,
         Command::Leave { city, yes } => {
-            terminal::confirm(&format!("Leave the treaty with {city}?"), *yes)?;
-            client.delete_resource::<v1::Treaty>(city, None).await?;
+            let question = format!("Leave the treaty with {city}?");
+            app.confirm_change(&question, *yes, async |client| {
+                client.delete_resource::<v1::Treaty>(city, None).await
+            })
+            .await?;
             app.out.talk(format!("The treaty with {city} is over."));
             Ok(())
         }
@@ -189,11 +191,9 @@ async fn accept(app: &App, file: &Path, controller: Option<&str>, yes: bool) -> 
     }
 
     let question = format!("Does the administrator of {city} read the same key to you by telephone: {key}?");
-    terminal::confirm(&question, yes)?;
-
     let order =
         v1::TreatyAccept { id: None, document: document.clone(), controller: controller.map(Into::into) };
-    let kept = client.accept_treaty(&order).await?;
+    let kept = app.confirm_change(&question, yes, async |client| client.accept_treaty(&order).await).await?;
     if kept.spec.document.trim() != document.trim() {
         let signed = file.with_extension("signed.txt");
         write_new(&signed, &kept.spec.document)?;

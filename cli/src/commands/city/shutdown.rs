@@ -6,7 +6,7 @@ use crate::{
     app::App,
     error::{CliError, Exit, Result},
     output::{duration_ms, table},
-    quantity, terminal, wait,
+    quantity, wait,
 };
 
 /// Shut the whole city down and power off its servers, for example when a UPS runs low
@@ -27,9 +27,11 @@ pub struct Args {
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
     let client = app.client().await?;
-    terminal::confirm("Stop all services of the city, and power off ALL of its servers?", args.yes)?;
+    let question = "Shut down ALL servers of the city?";
+    let request = v1::ShutdownRequest { deadline_s: Some(args.deadline) };
+    let shutdown =
+        app.confirm_change(question, args.yes, async |client| client.shut_down_city(&request).await).await?;
 
-    let shutdown = client.shut_down_city(&v1::ShutdownRequest { deadline_s: Some(args.deadline) }).await?;
     let row = |shutdown: &v1::NodeShutdown| {
         [shutdown.node.name.clone(), shutdown.error.clone().unwrap_or_else(|| "started".into())]
     };

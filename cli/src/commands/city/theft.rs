@@ -5,7 +5,7 @@ use scp_client::{
     v1,
 };
 
-use crate::{app::App, commands::node, error::Result, terminal, wait};
+use crate::{app::App, commands::node, error::Result, wait};
 
 #[derive(Debug, clap::Args)]
 pub struct ReplaceKeys {
@@ -26,12 +26,11 @@ pub async fn replace_keys(args: &ReplaceKeys, app: &App) -> Result<()> {
     }
 
     let removal = args.stolen.as_ref().map(|name| format!("Remove {name} for good, and replace"));
-    terminal::confirm(
-        &format!("{} the city's CA and keys?", removal.as_deref().unwrap_or("Replace")),
-        args.yes,
-    )?;
-
-    let authority = client.replace_authority(&v1::AuthorityReplace { stolen: args.stolen.clone() }).await?;
+    let question = format!("{} the city's CA and keys?", removal.as_deref().unwrap_or("Replace"));
+    let request = v1::AuthorityReplace { stolen: args.stolen.clone() };
+    let authority = app
+        .confirm_change(&question, args.yes, async |client| client.replace_authority(&request).await)
+        .await?;
     app.out.talk("The CA is replaced. The servers renew their certificates.");
     trust(app, &authority.certificates)?;
     wait::until(app, "the new keys", "scpctl encryption exposure", async || progress(client).await).await?;

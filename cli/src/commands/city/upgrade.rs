@@ -10,7 +10,6 @@ use crate::{
     app::App,
     commands::{node::impact, operation},
     error::Result,
-    terminal,
 };
 
 /// Install Debian's updates and new platform packages on all servers
@@ -33,14 +32,15 @@ pub struct Args {
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
     let client = app.client().await?;
+    let wait_s = app.global.timeout.try_into().unwrap_or(u32::MAX);
+    let request = v1::CityUpgrade { check: args.check, offline: args.offline, wait_s };
+    let upgrade = async |client: &Client| client.upgrade_city(&request).await;
     if !args.check {
         show_interruptions(app, client).await?;
-        terminal::confirm("Upgrade all servers, and reboot those that need it?", args.yes)?;
+        app.confirm("Upgrade all servers?", args.yes, &upgrade).await?;
     }
 
-    let wait_s = app.global.timeout.try_into().unwrap_or(u32::MAX);
-    let started =
-        client.upgrade_city(&v1::CityUpgrade { check: args.check, offline: args.offline, wait_s }).await?;
+    let started = upgrade(client).await?;
     if !args.check {
         app.out.talk(format!("If a reboot ends this command: scpctl operation wait {}", started.id));
     }

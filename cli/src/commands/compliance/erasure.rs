@@ -41,7 +41,7 @@ pub struct Show {
 
 pub async fn erase(app: &App, args: &Erase) -> Result<()> {
     let client = app.client().await?;
-    let v1::Reference { id, name } = start(client, args).await?.project;
+    let v1::Reference { id, name } = start(app, client, args).await?.project;
     let remedy = format!(
         "See what is left: scpctl project erasure {id}. Wait again: scpctl project erase {id} --confirm {name}"
     );
@@ -65,7 +65,7 @@ pub async fn erase(app: &App, args: &Erase) -> Result<()> {
 }
 
 /// Starts erasing the project. If the project is already erased, returns the record of that erasure.
-async fn start(client: &Client, args: &Erase) -> Result<v1::ProjectErasure> {
+async fn start(app: &App, client: &Client, args: &Erase) -> Result<v1::ProjectErasure> {
     let project = match client.get_project(&args.name).await.map_err(CliError::from) {
         Err(error) if error.exit == Exit::NotFound => {
             let query = v1::ServiceBackupsQuery { project: Some(args.name.clone()), ..Default::default() };
@@ -81,12 +81,14 @@ async fn start(client: &Client, args: &Erase) -> Result<v1::ProjectErasure> {
         other => other?,
     };
 
-    let question = format!(
-        "This erases the project {} with all its VMs, data, trash and backups, and cannot be undone. Type its name",
-        project.name
-    );
+    let erase = async |client: &Client| client.erase_project(&project.id).await;
+    if args.confirm.is_none() {
+        app.show_dry_run(&erase).await?;
+    }
+
+    let question = format!("To erase the project {} for good, type its name", project.name);
     terminal::confirm_by_name(&question, &project.name, args.confirm.as_deref())?;
-    Ok(client.erase_project(&project.id).await?)
+    Ok(erase(client).await?)
 }
 
 pub async fn show(app: &App, args: &Show) -> Result<()> {

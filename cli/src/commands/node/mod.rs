@@ -156,14 +156,15 @@ async fn drain(args: &Drain, app: &App, client: &Client) -> Result<()> {
         app,
         consequences(name, &preview) + &impact::describe(&format!("while {name} is off"), &preview),
     );
+    let drain = async |client: &Client| client.drain_node(&node.id).await;
     // A script needs `--yes` only if a service would stop.
     let is_notable = preview.vms > 0 || is_blocked(&preview);
     if preview.stopping().next().is_some() || is_notable && terminal::is_there() {
-        terminal::confirm(&format!("Drain {name}?"), args.yes)?;
+        app.confirm(&format!("Drain {name}?"), args.yes, &drain).await?;
     }
 
     let broken = if app.global.wait { wait::broken_services(client, &node).await? } else { Vec::new() };
-    let draining = client.drain_node(&node.id).await?;
+    let draining = drain(client).await?;
     app.out.talk(format!("{name} is being drained: {} to move.", vms(&draining)));
     if !app.global.wait {
         return Ok(());
@@ -188,20 +189,23 @@ async fn remove(args: &Removal, app: &App, client: &Client) -> Result<()> {
     }
     impact::say(app, impact::describe_removal(name, &preview));
 
+    let question = format!("Remove {name} for good?");
+    let remove = async |client: &Client| client.remove_node(&node.id, args.force).await;
     if args.force {
-        let question = format!(
-            "Remove {name} for good? Its {} start elsewhere, those with ephemeral disks again from their images.",
-            vms(&node)
-        );
-        terminal::confirm(&question, args.yes)?;
+        app.confirm(&question, args.yes, &remove).await?;
     } else {
         // A script needs no `--yes` here: without force, the city refuses a removal that would stop a service.
         if (node.down.is_some() || !preview.fewer_replicas.is_empty()) && terminal::is_there() {
-            terminal::confirm(&format!("Remove {name} for good?"), args.yes)?;
+            if node.draining && node.down.is_none() {
+                // The request follows the handover, before which a dry run would refuse it.
+                terminal::confirm(&question, args.yes)?;
+            } else {
+                app.confirm(&question, args.yes, &remove).await?;
+            }
         }
         wait::handed_over(app, client, &node).await?;
     }
-    client.remove_node(&node.id, args.force).await?;
+    remove(client).await?;
     app.out.talk(format!("{name} is no longer a member."));
     if args.force {
         app.out.talk(

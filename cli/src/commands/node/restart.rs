@@ -18,7 +18,6 @@ use crate::{
         operation,
     },
     error::Result,
-    terminal,
 };
 
 #[derive(Debug, clap::Args)]
@@ -54,10 +53,11 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     }
 
     impact::say(app, impact::describe(&format!("until {name} is back"), &preview));
-    terminal::confirm(&format!("Restart {name}?"), args.yes)?;
+    let restart = async |client: &Client| client.start_operation(&request, app.global.timeout).await;
+    app.confirm(&format!("Restart {name}?"), args.yes, &restart).await?;
 
     let is_here = is_here(&server, app).await;
-    let started = client.start_operation(&request, app.global.timeout).await?;
+    let started = restart(client).await?;
     let id = started.id.clone();
     let note = ordered_note(name);
     if is_here {

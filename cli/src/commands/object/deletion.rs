@@ -1,7 +1,10 @@
-//! Deletion and protection of VMs, volumes and databases. Prompts and messages promise the trash only if the
+//! Deletion and protection of VMs, volumes and databases. Messages promise the trash only if the
 //! city has reported that it has one.
 
-use scp_client::v1;
+use scp_client::{
+    client::{self, Client},
+    v1,
+};
 
 use crate::{
     app::App,
@@ -33,8 +36,6 @@ pub struct Target<'a> {
 pub struct Noun {
     /// The collection's path in the API.
     pub collection: &'static str,
-    /// What is lost when such an object is deleted.
-    pub loss: &'static str,
     /// Whether a final deletion needs `--yes` or `--purge` when there is no terminal to prompt at.
     pub needs_yes: bool,
 }
@@ -43,8 +44,6 @@ pub struct Noun {
 pub struct Deletion {
     /// How long the object stays in the trash; `None` if the deletion is final.
     pub retention_s: Option<u64>,
-    /// The request has to state explicitly that it skips the trash.
-    pub skips_trash: bool,
 }
 
 impl Deletion {
@@ -63,12 +62,13 @@ pub fn period(seconds: u64) -> String {
     crate::output::count(usize::try_from(seconds / size).unwrap_or(usize::MAX), unit)
 }
 
-/// Determines what will happen to each target, and asks for confirmation at a terminal.
+/// Determines which targets go to the trash, and asks for confirmation at a terminal. `delete` takes a target's id.
 pub async fn confirm(
     app: &App,
     noun: &Noun,
     targets: &[Target<'_>],
     options: Options,
+    delete: impl AsyncFn(&Client, &str) -> client::Result<()>,
 ) -> Result<Vec<Deletion>> {
     let mut deletions = Vec::new();
     for target in targets {
@@ -80,13 +80,19 @@ pub async fn confirm(
         let settings = app.client().await?.get_trash_settings(&target.project.id).await?;
         let is_kept = target.has_lasting_data && !options.purge && settings.retention_s > 0;
         let retention_s = is_kept.then_some(settings.retention_s);
-        deletions.push(Deletion { retention_s, skips_trash: options.purge });
+        deletions.push(Deletion { retention_s });
     }
 
     let is_final = deletions.iter().any(|deletion| deletion.retention_s.is_none());
     if terminal::is_there() || noun.needs_yes && is_final && !options.purge {
         let names: Vec<&str> = targets.iter().map(|target| target.name).collect();
-        terminal::confirm(&question(noun.loss, &names, &deletions), options.yes)?;
+        app.confirm(&format!("Delete {}?", names.join(", ")), options.yes, async |client| {
+            for target in targets {
+                delete(client, target.id).await?;
+            }
+            Ok(())
+        })
+        .await?;
     }
 
     Ok(deletions)
@@ -96,19 +102,6 @@ fn refusal(noun: &Noun, target: &Target<'_>) -> CliError {
     let command = ["scpctl", noun.collection.trim_end_matches('s'), "unprotect", target.id].join(" ");
     CliError::new(Exit::Refused, "wrong_state", format!("{} is protected against deletion", target.name))
         .remedy(format!("If it is to be deleted, remove the protection first: {command}"))
-}
-
-fn question(loss: &str, names: &[&str], deletions: &[Deletion]) -> String {
-    let lost = names.iter().zip(deletions).filter(|(_, deletion)| deletion.retention_s.is_none());
-    let all = names.join(", ");
-    let lost = lost.map(|(name, _)| *name).collect::<Vec<_>>();
-    match deletions.iter().filter_map(|deletion| deletion.retention_s).min() {
-        None => format!("Delete {all}, and {loss}? This cannot be undone."),
-        Some(seconds) if lost.is_empty() => {
-            format!("Delete {all}? It stays in the trash for {}.", period(seconds))
-        }
-        Some(_) => format!("Delete {all}? For {} this cannot be undone.", lost.join(", ")),
-    }
 }
 
 /// Sets or removes the protection of the object with this id, and reports that.
@@ -124,20 +117,4 @@ pub async fn protect(app: &App, collection: &str, id: &str, name: &str, is_prote
 /// The protection row for `show`.
 pub fn row(is_protected: bool) -> Option<(&'static str, String)> {
     is_protected.then(|| ("protected", "yes".into()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_question_promises_the_trash_only_for_what_goes_there() {
-        let of = |retention_s| Deletion { retention_s, skips_trash: false };
-        let week = Some(7 * 86_400);
-        let asked = |names: &[&str], deletions: &[Deletion]| question("its disk", names, deletions);
-        assert_eq!(asked(&["a"], &[of(None)]), "Delete a, and its disk? This cannot be undone.");
-        assert_eq!(asked(&["a"], &[of(week)]), "Delete a? It stays in the trash for 7 days.");
-        assert_eq!(asked(&["a", "b"], &[of(week), of(None)]), "Delete a, b? For b this cannot be undone.");
-        assert_eq!(of(None).remark("id"), "");
-    }
 }

@@ -1,6 +1,9 @@
 //! `scpctl trash`: deleted applications, VMs, volumes and databases.
 
-use scp_client::v1::{self, Database, TrashEntry, TrashQuery, Volume};
+use scp_client::{
+    client::Client,
+    v1::{self, Database, TrashEntry, TrashQuery, Volume},
+};
 
 use super::deletion;
 use crate::{
@@ -235,12 +238,20 @@ async fn purge(app: &App, entries: &[TrashEntry], yes: bool) -> Result<()> {
         return Ok(());
     }
 
+    let purge =
+        async |client: &Client, entry: &TrashEntry| client.purge_from_trash(&entry.id, &exactly(entry)).await;
     if terminal::is_there() {
-        terminal::confirm(&format!("Purge {}? This cannot be undone.", describe_entries(entries)), yes)?;
+        app.confirm(&format!("Purge {}?", describe_entries(entries)), yes, async |client| {
+            for entry in entries {
+                purge(client, entry).await?;
+            }
+            Ok(())
+        })
+        .await?;
     }
 
     for entry in entries {
-        app.client().await?.purge_from_trash(&entry.id, &exactly(entry)).await?;
+        purge(app.client().await?, entry).await?;
         app.out.talk(format!("The {} {} is purged.", entry.noun(), entry.name));
     }
 
@@ -256,11 +267,9 @@ pub async fn delete_project(app: &App, project: &str, yes: bool) -> Result<()> {
     if entries.is_empty() {
         client.delete_project(&id).await?;
     } else {
-        terminal::confirm(
-            &format!("Delete {project}, and purge {} from its trash?", describe_entries(&entries)),
-            yes,
-        )?;
-        client.delete_for_good("projects", &id).await?;
+        let question = format!("Delete {project}, and purge its trash?");
+        app.confirm_change(&question, yes, async |client| client.delete_for_good("projects", &id).await)
+            .await?;
     }
 
     let purged = if entries.is_empty() {

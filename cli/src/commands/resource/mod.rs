@@ -24,7 +24,10 @@ pub(super) mod verdict;
 pub mod volume;
 mod volume_check;
 
-use scp_client::v1::{self, Resource, ResourceKind};
+use scp_client::{
+    client::Client,
+    v1::{self, Resource, ResourceKind},
+};
 
 use crate::{
     app::App,
@@ -91,8 +94,8 @@ pub trait Shown: ResourceKind {
     const CREATE: &str;
     /// Whether the kind belongs to the city instead of a project.
     const IS_OF_CITY: bool = false;
-    /// What is lost for good on deletion, if that warrants a confirmation.
-    const LOSS: Option<&str> = None;
+    /// Whether the kind holds data, so that its deletion warrants a confirmation.
+    const HOLDS_DATA: bool = false;
     /// Whether a permanent deletion requires `--yes` or `--purge` when there is no terminal to ask for confirmation.
     const NEEDS_YES: bool = true;
 
@@ -145,8 +148,16 @@ async fn delete<T: Shown>(app: &App, names: &[String], options: deletion::Option
         found.push(client.get_resource::<T>(name, app.within(name).as_deref()).await?);
     }
 
+    let delete = async |client: &Client, id: &str| {
+        if T::HOLDS_DATA && options.purge {
+            client.delete_for_good(T::PATH, id).await
+        } else {
+            client.delete_resource::<T>(id, None).await
+        }
+    };
+
     let mut deletions = Vec::new();
-    if let Some(loss) = T::LOSS {
+    if T::HOLDS_DATA {
         let targets = found.iter().filter_map(|resource| {
             let id = &resource.id;
             let name = &resource.name;
@@ -160,17 +171,13 @@ async fn delete<T: Shown>(app: &App, names: &[String], options: deletion::Option
             })
         });
 
-        let noun = Noun { collection: T::PATH, loss, needs_yes: T::NEEDS_YES };
-        deletions = deletion::confirm(app, &noun, &targets.collect::<Vec<_>>(), options).await?;
+        let noun = Noun { collection: T::PATH, needs_yes: T::NEEDS_YES };
+        deletions = deletion::confirm(app, &noun, &targets.collect::<Vec<_>>(), options, &delete).await?;
     }
 
     for (at, (name, resource)) in names.iter().zip(&found).enumerate() {
-        let deletion = deletions.get(at);
-        match deletion.is_some_and(|deletion| deletion.skips_trash) {
-            true => client.delete_for_good(T::PATH, &resource.id).await?,
-            false => client.delete_resource::<T>(&resource.id, None).await?,
-        }
-        let remark = deletion.map(|deletion| deletion.remark(&resource.id)).unwrap_or_default();
+        delete(client, &resource.id).await?;
+        let remark = deletions.get(at).map(|deletion| deletion.remark(&resource.id)).unwrap_or_default();
         app.out.talk(format!("The {} {name} is deleted.{remark}", T::WORD));
         resource.spec.left_behind().into_iter().for_each(|remark| app.out.talk(remark));
     }

@@ -115,7 +115,7 @@ impl ResourceKind for Share {
 impl Shown for Share {
     const COLUMNS: [&str; 3] = ["SIZE", "REPLICAS", "ADDRESS"];
     const CREATE: &str = "share create NAME --size 20GiB";
-    const LOSS: Option<&str> = Some("all files on it");
+    const HOLDS_DATA: bool = true;
     const NEEDS_YES: bool = Volume::NEEDS_YES;
 
     fn is_listed(&self) -> bool {

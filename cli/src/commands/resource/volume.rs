@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
-use scp_client::v1::{EncryptionState, Resource, VmPhase, Volume, VolumeChange, VolumeCreate, VolumeReplica};
+use scp_client::{
+    client::Client,
+    v1::{EncryptionState, Resource, VmPhase, Volume, VolumeChange, VolumeCreate, VolumeReplica},
+};
 
 use super::{Shown, Verb, copies, name as name_of, run as run_verb, share, taken_up, yes_no};
 use crate::{
@@ -188,7 +191,7 @@ fn copy(replica: &VolumeReplica) -> String {
 impl Shown for Volume {
     const COLUMNS: [&str; 3] = ["SIZE", "REPLICAS", "VM"];
     const CREATE: &str = "volume create NAME --size 20GiB --vm VM";
-    const LOSS: Option<&str> = Some("all data on it");
+    const HOLDS_DATA: bool = true;
     const NEEDS_YES: bool = false;
 
     fn columns(&self) -> [String; 3] {
@@ -243,11 +246,23 @@ pub(super) async fn wait_until_served(app: &App, volume: &str) -> Result<()> {
 async fn change_replicas(app: &App, volume: &str, change: VolumeChange) -> Result<()> {
     let client = app.client().await?;
     let changed = client.change_resource::<Volume>(volume, app.within(volume).as_deref(), &change).await?;
-    let changed = if change.image.is_some() && changed.spec.restoring {
-        crate::commands::vm::snapshot::reverted(&changed.id, app).await?
-    } else {
-        changed
-    };
+    show_when_ready(app, changed).await
+}
+
+async fn revert(app: &App, volume: &str, change: &VolumeChange, yes: bool) -> Result<()> {
+    let question = format!("Revert volume {volume} to {}?", change.image.as_deref().unwrap_or_default());
+    let project = app.within(volume);
+    let revert =
+        async |client: &Client| client.change_resource::<Volume>(volume, project.as_deref(), change).await;
+    let mut changed = app.confirm_change(&question, yes || !terminal::is_there(), revert).await?;
+    if changed.spec.restoring {
+        changed = crate::commands::vm::snapshot::reverted(&changed.id, app).await?;
+    }
+    show_when_ready(app, changed).await
+}
+
+async fn show_when_ready(app: &App, changed: Resource<Volume>) -> Result<()> {
+    let client = app.client().await?;
     let changed = if app.global.wait { wait::volume(app, client, &changed.id).await? } else { changed };
     app.out.data(&changed, super::show)
 }
@@ -309,12 +324,12 @@ async fn encrypt(app: &App, volume: &str) -> Result<()> {
 }
 
 async fn accept(app: &App, volume: &str, node: &str, yes: bool) -> Result<()> {
-    let question =
-        format!("Continue volume {volume} with its replica on {node}, and lose the writes that it lacks?");
-    terminal::confirm(&question, yes)?;
+    let question = format!("Continue volume {volume} with its replica on {node}?");
+    let project = app.within(volume);
+    let accept = async |client: &Client| client.accept_replica(volume, project.as_deref(), node).await;
+    let id = app.confirm_change(&question, yes, accept).await?.id;
 
     let client = app.client().await?;
-    let id = client.accept_replica(volume, app.within(volume).as_deref(), node).await?.id;
     let remedy = format!("if too little of the file is left, restore a backup: scpctl backup list {volume}");
     let accepted = wait::until(app, volume, &remedy, async || {
         let found = client.get_resource::<Volume>(&id, None).await?;
@@ -374,15 +389,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Clone { volume, name, vm } => clone(app, volume, name, vm.clone()).await,
         Command::Revert { volume, snapshot, force, purge, yes } => {
-            if terminal::is_there() {
-                let finality = crate::commands::vm::snapshot::finality(*purge);
-                let question = format!("Replace all data on volume {volume} with {snapshot}?{finality}");
-                terminal::confirm(&question, *yes)?;
-            }
             let image = Some(snapshot.clone());
             let change =
                 VolumeChange { image, revert: true, force: *force, purge: *purge, ..VolumeChange::default() };
-            change_replicas(app, volume, change).await
+            revert(app, volume, &change, *yes).await
         }
         Command::Accept { volume, server, yes } => accept(app, volume, server, *yes).await,
         Command::Check { volume } => super::volume_check::run(app, volume).await,

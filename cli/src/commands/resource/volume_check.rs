@@ -2,13 +2,16 @@
 
 use std::{cell::Cell, time::Duration};
 
-use scp_client::v1::{Volume, VolumeChange, VolumeReplica, ZeroedBlocks};
+use scp_client::{
+    client::Client,
+    v1::{Volume, VolumeChange, VolumeReplica, ZeroedBlocks},
+};
 use tokio::time::Instant;
 
 use crate::{
     app::App,
     error::{CliError, Result},
-    terminal, wait,
+    wait,
 };
 
 /// Block repairs count as finished when none has succeeded for this long. The time allows for starting the
@@ -164,13 +167,16 @@ async fn compare(app: &App, name: &str, id: &str) -> Result<bool> {
 }
 
 pub(super) async fn zero_damaged(app: &App, name: &str, yes: bool) -> Result<()> {
-    terminal::confirm(&format!("Replace the damaged blocks of volume {name} with zeros?"), yes)?;
+    let project = app.within(name);
+    let zero = async |client: &Client| client.zero_damaged_blocks(name, project.as_deref()).await;
+    app.confirm(&format!("Replace the damaged blocks of volume {name} with zeros?"), yes, &zero).await?;
+
     let client = app.client().await?;
     let mut zeroed = ZeroedBlocks::default();
 
     // Defer any error, so that the blocks zeroed before it are still printed.
     let result = loop {
-        match client.zero_damaged_blocks(name, app.within(name).as_deref()).await {
+        match zero(client).await {
             Ok(next) if !next.offsets.is_empty() => zeroed.offsets.extend(next.offsets),
             result => break result,
         }

@@ -114,7 +114,7 @@ async fn has_lasting_disk(client: &Client, vm: &v1::Vm) -> Result<bool> {
 }
 
 pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> Result<()> {
-    const NOUN: Noun = Noun { collection: "vms", loss: "all data on its disk", needs_yes: false };
+    const NOUN: Noun = Noun { collection: "vms", needs_yes: false };
     let client = app.client().await?;
 
     // Resolve all names first, so that nothing is done unless all VMs exist.
@@ -133,11 +133,6 @@ pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> 
         let project = &vm.project;
 
         let is_protected = vm.protected;
-        if !vm.deleted_with_it.is_empty() && !is_protected {
-            let volumes: Vec<&str> = vm.deleted_with_it.iter().map(|volume| volume.name.as_str()).collect();
-            app.out.talk(format!("These volumes are deleted with {name}: {}.", volumes.join(", ")));
-        }
-
         if vm.phase == v1::VmPhase::Running
             && vm.volumes.len() > usize::from(has_lasting_data)
             && !is_protected
@@ -151,11 +146,15 @@ pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> 
 
     let is_repeated = !options.purge && vms.iter().all(|vm| vm.phase == v1::VmPhase::Deleting);
     let options = deletion::Options { yes: options.yes || is_repeated, ..options };
-    for (vm, deletion) in vms.iter().zip(deletion::confirm(app, &NOUN, &targets, options).await?) {
-        match deletion.skips_trash {
-            true => client.delete_for_good(NOUN.collection, &vm.id).await?,
-            false => client.delete_vm(&vm.id, None).await?,
+    let delete = async |client: &Client, id: &str| {
+        if options.purge {
+            client.delete_for_good(NOUN.collection, id).await
+        } else {
+            client.delete_vm(id, None).await
         }
+    };
+    for (vm, deletion) in vms.iter().zip(deletion::confirm(app, &NOUN, &targets, options, &delete).await?) {
+        delete(client, &vm.id).await?;
         app.out.talk(format!("VM {} is being deleted.{}", vm.name, deletion.remark(&vm.id)));
     }
 

@@ -1,6 +1,9 @@
 //! `scpctl vm pause`, `lock`, `rebuild`, and the steps of a resize with confirmation.
 
-use scp_client::v1::{self, VmActionKind};
+use scp_client::{
+    client::Client,
+    v1::{self, VmActionKind},
+};
 
 use super::{Name, show, snapshot};
 use crate::{app::App, error::Result, terminal, wait};
@@ -75,16 +78,13 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             (name, VmActionKind::RevertResize.into(), "returns to its previous size.")
         }
         Command::Rebuild { name: Name { name }, image, purge, yes } => {
-            if terminal::is_there() {
-                let finality = snapshot::finality(*purge);
-                terminal::confirm(
-                    &format!("Rebuild VM {name}, and replace all data on its disk?{finality}"),
-                    *yes,
-                )?;
-            }
-
             let action = v1::VmAction { image: image.clone(), purge: *purge, ..VmActionKind::Rebuild.into() };
-            act(name, &action, "is being rebuilt.", app).await?;
+            let project = app.within(name);
+            let rebuild = async |client: &Client| client.control_vm(name, project.as_deref(), &action).await;
+            let vm = app
+                .confirm_change(&format!("Rebuild VM {name}?"), *yes || !terminal::is_there(), rebuild)
+                .await?;
+            report(vm, &action, "is being rebuilt.", app).await?;
             return if *purge { Ok(()) } else { snapshot::name_former_contents(name, app).await };
         }
     };
@@ -100,8 +100,12 @@ pub async fn resize_on_trial(name: &str, flavor: &str, app: &App) -> Result<()> 
 }
 
 async fn act(name: &str, action: &v1::VmAction, outcome: &str, app: &App) -> Result<()> {
+    let vm = app.client().await?.control_vm(name, app.within(name).as_deref(), action).await?;
+    report(vm, action, outcome, app).await
+}
+
+async fn report(mut vm: v1::Vm, action: &v1::VmAction, outcome: &str, app: &App) -> Result<()> {
     let client = app.client().await?;
-    let mut vm = client.control_vm(name, app.within(name).as_deref(), action).await?;
     app.out.talk(format!("VM {} {outcome}", vm.name));
 
     if app.global.wait

@@ -1,7 +1,7 @@
 //! `scpctl vm hardware`, `insert` and `eject`, and the hardware options of `vm create`.
 
 use clap::ValueEnum;
-use scp_client::v1;
+use scp_client::{client::Client, v1};
 
 use super::Name;
 use crate::{app::App, error::Result, output::fields, terminal, wait};
@@ -152,12 +152,14 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         return app.out.data(&before.hardware, show);
     }
 
-    if before.hardware.tpm && hardware.tpm == Some(false) && terminal::is_there() {
-        terminal::confirm(&format!("Remove the TPM of VM {}, and lose the keys in it?", before.name), yes)?;
+    let loses_tpm = before.hardware.tpm && hardware.tpm == Some(false);
+    let request = v1::VmChange { hardware, ..Default::default() };
+    let change = async |client: &Client| client.change_vm(&before.id, None, &request).await;
+    if loses_tpm && terminal::is_there() {
+        app.confirm(&format!("Remove the TPM of VM {}?", before.name), yes, &change).await?;
     }
 
-    let change = v1::VmChange { hardware, ..Default::default() };
-    let vm = client.change_vm(&before.id, None, &change).await?;
+    let vm = change(client).await?;
     let is_running = vm.power == v1::Power::Running;
     if is_running && vm.hardware != (v1::Hardware { cdrom: vm.hardware.cdrom.clone(), ..before.hardware }) {
         app.out.talk(format!(

@@ -1,6 +1,9 @@
 //! `scpctl vm snapshot`, `vm snapshots` and `vm revert`: all disks of a VM at one instant.
 
-use scp_client::v1::{Resource, SnapshotConsistency, VmRevert, VmSnapshot, VmSnapshotCreate, Volume};
+use scp_client::{
+    client::Client,
+    v1::{Resource, SnapshotConsistency, VmRevert, VmSnapshot, VmSnapshotCreate, Volume},
+};
 
 use crate::{
     app::App,
@@ -109,12 +112,12 @@ pub async fn delete(Snapshot { vm, name }: &Snapshot, app: &App) -> Result<()> {
 
 pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
     let Snapshot { vm, name } = &revert.snapshot;
-    if terminal::is_there() {
-        terminal::confirm(&format!("Revert VM {vm} to {name}?{}", finality(revert.purge)), revert.yes)?;
-    }
-
+    let project = app.within(vm);
     let request = VmRevert { snapshot: name.clone(), purge: revert.purge };
-    let snapshot = app.client().await?.revert_vm(vm, app.within(vm).as_deref(), &request).await?;
+    let change = async |client: &Client| client.revert_vm(vm, project.as_deref(), &request).await;
+    let question = format!("Revert VM {vm} to {name}?");
+    let snapshot = app.confirm_change(&question, revert.yes || !terminal::is_there(), change).await?;
+
     for disk in &snapshot.disks {
         // Ignore a volume that was deleted since the snapshot. It is replaced with a new volume, so there is
         // no revert to wait for.
@@ -131,11 +134,6 @@ pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
     }
 
     app.out.data(&snapshot, show)
-}
-
-/// The end of the question before a revert or a rebuild.
-pub fn finality(purges: bool) -> &'static str {
-    if purges { " This cannot be undone." } else { "" }
 }
 
 /// Names the snapshot that holds what the VM's last revert or rebuild has replaced.

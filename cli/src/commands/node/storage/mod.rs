@@ -100,29 +100,36 @@ async fn add(app: &App, client: &Client, order: &Add) -> Result<()> {
     let device = order.device.as_deref().unwrap_or_default();
     let mut request =
         v1::DiskAdd { san: order.san.clone(), overwrite: order.overwrite, ..Default::default() };
-    if let Some(group) = order.lvm.clone()
+    let question = if let Some(group) = order.lvm.clone()
         && let Some(size) = order.size
     {
         let size_mib = size.mib_with_warning(app.out);
         let question =
             format!("Use {} of volume group {group} on {node}? It cannot shrink later.", mib(size_mib));
-        terminal::confirm(&question, order.yes)?;
         request.lvm = Some(v1::LogicalVolume { group, size_mib });
+        Some(question)
     } else if device.contains("://") {
         let lun: Lun = device.parse().map_err(|why| CliError::usage(format!("the LUN's URL {why}")))?;
         let condition = if order.overwrite { "unless it has a known format" } else { "if it is empty" };
-        terminal::confirm(&format!("Log {node} in to {lun}, and format the LUN {condition}?"), order.yes)?;
         request.device = lun.to_string();
+        Some(format!("Log {node} in to {lun}, and format the LUN {condition}?"))
     } else {
-        request.device = confirm_device(client, order, device).await?;
-    }
+        let device = usable_device(client, node, device).await?;
+        request.device = device.name.clone();
+        device.disk.is_none().then(|| format_question(node, &device))
+    };
 
     if let Some(user) = order.chap_user.clone() {
         let password = terminal::password("CHAP password", order.password_file.as_deref(), app.out)?;
         request.chap = Some(v1::ChapCredentials { user, password });
     }
 
-    let disk = app.slow_client().await?.add_disk(node, &request).await?;
+    let add = async |client: &Client| client.add_disk(node, &request).await;
+    if let Some(question) = question {
+        app.confirm(&question, order.yes, &add).await?;
+    }
+
+    let disk = add(&app.slow_client().await?).await?;
     say_added(app, &disk);
     Ok(())
 }
@@ -136,11 +143,8 @@ fn say_added(app: &App, disk: &v1::Disk) {
     ));
 }
 
-/// Finds a disk that is attached to the server, and returns its persistent device name. If the disk is new to
-/// the platform, checks that it is unused and asks before formatting it.
-async fn confirm_device(client: &Client, order: &Add, word: &str) -> Result<String> {
-    let node = &order.node;
-    let yes = order.yes;
+/// Finds a disk that is attached to the server. If the disk is new to the platform, checks that it is unused.
+async fn usable_device(client: &Client, node: &str, word: &str) -> Result<v1::Device> {
     let devices = client.list_devices(node).await?.items;
     let device = find(&devices, word).ok_or_else(|| {
         CliError::not_found(format!("{node} has no disk {word}"))
@@ -149,10 +153,9 @@ async fn confirm_device(client: &Client, order: &Add, word: &str) -> Result<Stri
 
     if device.disk.is_none() {
         require_unused(node, device)?;
-        terminal::confirm(&format_question(node, device), yes)?;
     }
 
-    Ok(device.name.clone())
+    Ok(device.clone())
 }
 
 fn format_question(node: &str, device: &v1::Device) -> String {

@@ -20,7 +20,7 @@ use crate::{
     app::App,
     commands::operation,
     error::{CliError, Result},
-    quantity, terminal,
+    quantity,
 };
 
 #[derive(Debug, clap::Args)]
@@ -153,10 +153,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             (name, AppChange { min_instances, max_instances, memory_mib: *memory, vcpus: *vcpus, ..none })
         }
         Command::Rollback { name, release, with_data: true, yes, no_wait, .. } => {
-            terminal::confirm(&format!("Return {name} to its data from before the push?"), *yes)?;
+            let question = format!("Return {name} to its data from before the push?");
             let id = find(name, app).await?.id;
             let revert = v1::AppRevert { release: *release };
-            let started = app.client().await?.revert_app(&id, &revert).await?;
+            let started = app
+                .confirm_change(&question, *yes, async |client| client.revert_app(&id, &revert).await)
+                .await?;
             if *no_wait {
                 return app.out.data(&started, operation::show);
             }

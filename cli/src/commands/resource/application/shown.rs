@@ -59,7 +59,7 @@ fn lines(lines: impl Iterator<Item = String>) -> String {
 impl Shown for v1::App {
     const COLUMNS: [&str; 3] = ["PHASE", "INSTANCES", "URL"];
     const CREATE: &str = "app push PATH --name NAME";
-    const LOSS: Option<&str> = Some("its releases and settings");
+    const HOLDS_DATA: bool = true;
     const NEEDS_YES: bool = false;
 
     fn columns(&self) -> [String; 3] {

@@ -46,7 +46,7 @@ fn safety(durability: Durability) -> &'static str {
 impl Shown for Database {
     const COLUMNS: [&str; 3] = ["ENGINE", "MEMBERS", "PRIMARY"];
     const CREATE: &str = "db create NAME --engine postgres";
-    const LOSS: Option<&str> = Some("all that is in it");
+    const HOLDS_DATA: bool = true;
 
     fn columns(&self) -> [String; 3] {
         let healthy = self

@@ -224,11 +224,8 @@ impl Package {
 
         // Use a fixed modification time, because the file's own is only that of its download.
         let file = FileEntry { mtime_s: write::FIXED_MTIME_S, is_executable: false, ..file };
-        write::tar_zst(
-            &Tree { entries: [(name.to_owned(), Entry::File(file))].into() },
-            &self.workspace,
-            writer,
-        )
+        let archive_only = Tree { entries: [(name.to_owned(), Entry::File(file))].into() };
+        write::tar_zst(&archive_only, &self.workspace, writer)
     }
 
     pub fn with_overlays(mut self, overlays: &[Overlay]) -> Result<Self> {
@@ -258,8 +255,8 @@ impl Package {
     fn replace(&mut self, path: &str, mut file: FileEntry) -> Result<()> {
         let refusal = |fault: &str| Error::settings(format!("the overlay's path {path:?} {fault}"));
         let name = path::normalise(path).map_err(|fault| refusal(&fault.to_string()))?;
-        let name =
-            path::join(&self.tree.resolve(path::parent(&name)).map_err(refusal)?, path::file_name(&name));
+        let directory = self.tree.resolve(path::parent(&name)).map_err(refusal)?;
+        let name = path::join(&directory, path::file_name(&name));
 
         if self.kind == Kind::Oci {
             return Err(refusal("cannot be laid over an OCI image. Build the file into the image"));
@@ -335,7 +332,9 @@ impl Package {
             }
         }
 
-        copies.iter().for_each(|name| self.remove_file(name));
+        for name in &copies {
+            self.remove_file(name);
+        }
         Ok(copies)
     }
 
@@ -352,7 +351,8 @@ impl Package {
         } else {
             return Ok(false);
         };
-        self.adopt(unpacked, name, 1).map(|()| true)
+        self.adopt(unpacked, name, 1)?;
+        Ok(true)
     }
 
     /// `scp.toml`, `manifest.yml`, `manifest.yaml` or `Procfile` from the package's root.
@@ -369,7 +369,7 @@ impl Package {
         self.original = unpacked.original;
         self.warnings.extend(unpacked.warnings);
 
-        let entries = self.tree.entries.len();
+        let entries_before = self.tree.entries.len();
         self.drop_virtual_environments();
 
         let is_war = path::extension(name) == "war" && self.original.is_some();
@@ -387,7 +387,7 @@ impl Package {
         }
 
         self.drop_config_files();
-        if has_top_folder || self.tree.entries.len() != entries {
+        if has_top_folder || self.tree.entries.len() != entries_before {
             self.original = None;
         }
 
@@ -398,7 +398,8 @@ impl Package {
             ));
         }
 
-        if let Some((name, file)) = self.wrapped_archive()
+        let wrapped = self.choose_wrapped_archive();
+        if let Some((name, file)) = wrapped
             && depth < NESTING_MAX
         {
             let within = |error: Error| Error { message: texts::explanation(&name, &error).into(), ..error };
@@ -460,8 +461,8 @@ impl Package {
         true
     }
 
-    /// The package's only archive, if nothing but documents and dumps comes with it.
-    fn wrapped_archive(&mut self) -> Option<(String, FileEntry)> {
+    /// The package's only archive, if nothing but documents and dumps comes with it. Adds a warning about those.
+    fn choose_wrapped_archive(&mut self) -> Option<(String, FileEntry)> {
         let is_companion = |name: &str| {
             ["", "md", "txt", "pdf", "sql", "sha1", "sha256", "md5", "asc"].contains(&&*path::extension(name))
                 || name.ends_with(".sql.gz")
@@ -501,12 +502,16 @@ impl Package {
 
 impl Files for Package {
     fn list(&self) -> Vec<String> {
-        let listed = |(name, entry): (&String, &Entry)| match entry {
-            Entry::Directory => Some(format!("{name}/")),
-            Entry::File(_) => Some(name.clone()),
-            Entry::Link(_) => self.tree.file(name).map(|_| name.clone()),
-        };
-        self.tree.entries.iter().filter_map(listed).collect()
+        let mut names = Vec::new();
+        for (name, entry) in &self.tree.entries {
+            match entry {
+                Entry::Directory => names.push(format!("{name}/")),
+                Entry::File(_) => names.push(name.clone()),
+                Entry::Link(_) if self.tree.file(name).is_some() => names.push(name.clone()),
+                Entry::Link(_) => {}
+            }
+        }
+        names
     }
 
     fn read(&self, path: &str) -> Option<Vec<u8>> {

@@ -13,6 +13,8 @@ use crate::{Error, Result, path};
 
 /// The number of links that Linux follows in one path.
 const LINK_HOPS_MAX: usize = 40;
+/// How much of two files is compared at a time.
+const BLOCK_BYTES: usize = 8192;
 pub(crate) const LINK_REMEDY: &str = "Replace links with the files that they point to: copy the directory with \
     `cp -rL`, or create the archive with `tar -h`";
 
@@ -63,14 +65,15 @@ impl Content {
             return Ok(false);
         }
 
-        let mut readers = [self.open()?, other.open()?];
-        let mut blocks = [[0; 8192]; 2];
-        for offset in (0..self.size).step_by(8192) {
-            let length = (self.size - offset).min(8192) as usize;
-            for (reader, block) in readers.iter_mut().zip(&mut blocks) {
-                reader.read_exact(&mut block[..length])?;
-            }
-            if blocks[0] != blocks[1] {
+        let mut own_reader = self.open()?;
+        let mut other_reader = other.open()?;
+        let mut own_block = [0; BLOCK_BYTES];
+        let mut other_block = [0; BLOCK_BYTES];
+        for offset in (0..self.size).step_by(BLOCK_BYTES) {
+            let length = (self.size - offset).min(BLOCK_BYTES as u64) as usize;
+            own_reader.read_exact(&mut own_block[..length])?;
+            other_reader.read_exact(&mut other_block[..length])?;
+            if own_block != other_block {
                 return Ok(false);
             }
         }
@@ -125,14 +128,15 @@ impl Tree {
     /// Adds an entry and its parents. An identical duplicate is accepted.
     pub fn insert(&mut self, name: String, entry: Entry) -> Result<()> {
         self.add_parents(&name)?;
-        let is_same = match (self.entries.get(&name), &entry) {
-            (None, _) => {
-                self.entries.insert(name, entry);
-                return Ok(());
-            }
-            (Some(Entry::Directory), Entry::Directory) => true,
-            (Some(Entry::Link(old)), Entry::Link(new)) => old == new,
-            (Some(Entry::File(old)), Entry::File(new)) => {
+        let Some(existing) = self.entries.get(&name) else {
+            self.entries.insert(name, entry);
+            return Ok(());
+        };
+
+        let is_same = match (existing, &entry) {
+            (Entry::Directory, Entry::Directory) => true,
+            (Entry::Link(old), Entry::Link(new)) => old == new,
+            (Entry::File(old), Entry::File(new)) => {
                 old.content.equals(&new.content).map_err(Error::temporary)?
             }
             _ => false,

@@ -44,7 +44,7 @@ pub(super) fn inspect(index: &Index<'_>, root: &str, found: &mut Detection) {
 }
 
 fn adopt(index: &Index<'_>, file: &str, found: &mut Detection) {
-    let mut adopted = read(index, file, Scope::Site, found);
+    let mut adopted = read_settings(index, file, Scope::Site, found);
     if let Some(script) = adopted.remove(PREPEND).filter(|script| !is_off(script)) {
         adopted.insert(WEB_PREPEND.to_owned(), script);
     }
@@ -52,7 +52,7 @@ fn adopt(index: &Index<'_>, file: &str, found: &mut Detection) {
 }
 
 fn adopt_for_directory(index: &Index<'_>, file: &str, directory: &str, found: &mut Detection) {
-    let adopted = read(index, file, Scope::of_directory(&format!("/{directory}")), found);
+    let adopted = read_settings(index, file, Scope::of_directory(&format!("/{directory}")), found);
     if !adopted.is_empty() {
         found.serving.php_directories.insert(directory.to_owned(), adopted);
     }
@@ -60,13 +60,18 @@ fn adopt_for_directory(index: &Index<'_>, file: &str, directory: &str, found: &m
 
 /// The settings of a file that have a meaning here. A prepended script is often a login or a firewall, so `guarded` is
 /// closed if the package lacks it.
-fn read(index: &Index<'_>, file: &str, guarded: Scope, found: &mut Detection) -> BTreeMap<String, String> {
+fn read_settings(
+    index: &Index<'_>,
+    file: &str,
+    guarded: Scope,
+    found: &mut Detection,
+) -> BTreeMap<String, String> {
     let text = index.text(file);
     let mut adopted = BTreeMap::new();
 
     for (line, name, value) in settings(&text).filter(|(_, name, _)| !OF_THE_SERVER.contains(name)) {
         if name == PREPEND {
-            match prepended(index, file, value) {
+            match prepended_script(index, file, value) {
                 Some(script) => _ = adopted.insert(name.to_owned(), script),
                 None => found.restrictions.push(Restriction {
                     file: file.to_owned(),
@@ -85,7 +90,7 @@ fn read(index: &Index<'_>, file: &str, guarded: Scope, found: &mut Detection) ->
 }
 
 /// The value of `auto_prepend_file` on the platform; `None` if the package lacks the script.
-fn prepended(index: &Index<'_>, file: &str, script: &str) -> Option<String> {
+fn prepended_script(index: &Index<'_>, file: &str, script: &str) -> Option<String> {
     if is_off(script) {
         return Some("none".to_owned());
     }
@@ -113,13 +118,20 @@ fn settings(text: &str) -> impl Iterator<Item = (usize, &str, &str)> {
     (1..).zip(text.lines()).filter_map(|(number, line)| {
         let (name, value) = line.split_once('=')?;
         let name = name.trim();
-        let value = value.trim();
-        let value = match value.strip_prefix(['"', '\'']) {
-            Some(quoted) => quoted.split(&value[..1]).next()?,
-            None => value.split(';').next()?.trim_end(),
-        };
+        let value = bare_value(value.trim())?;
 
         let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "._".contains(c));
         (is_name && !value.contains(char::is_control)).then_some((number, name, value))
     })
+}
+
+/// A value without its quotes, or without the comment that follows it.
+fn bare_value(value: &str) -> Option<&str> {
+    match value.strip_prefix(['"', '\'']) {
+        Some(quoted) => {
+            let quote = &value[..1];
+            quoted.split(quote).next()
+        }
+        None => value.split(';').next().map(str::trim_end),
+    }
 }

@@ -35,7 +35,7 @@ pub fn read_from<T>(
     engine: Engine,
     consume: Consumer<'_, T>,
 ) -> Result<T> {
-    let is_zip = signature(&mut file)?.starts_with(b"PK\x03\x04");
+    let is_zip = read_signature(&mut file)?.starts_with(b"PK\x03\x04");
     file.rewind().map_err(DumpError::Read)?;
     if !is_zip {
         return unpack(Box::new(file), engine, consume);
@@ -52,13 +52,15 @@ fn only_dump<'a>(entries: impl Iterator<Item = &'a str>) -> Result<String> {
     let files: Vec<&str> =
         entries.filter(|name| !name.ends_with('/') && !name.starts_with("__MACOSX/")).collect();
     let sql: Vec<&str> = files.iter().copied().filter(|name| name.to_lowercase().ends_with(".sql")).collect();
-    match if sql.is_empty() { &files[..] } else { &sql[..] } {
+    let candidates = if sql.is_empty() { files } else { sql };
+
+    match candidates.as_slice() {
         [only] => Ok((*only).to_owned()),
         several => Err(DumpError::SeveralFiles(several.iter().map(|name| (*name).to_owned()).collect())),
     }
 }
 
-fn signature(input: &mut dyn Read) -> Result<Vec<u8>> {
+fn read_signature(input: &mut dyn Read) -> Result<Vec<u8>> {
     let mut signature = Vec::new();
     input.take(SIGNATURE_BYTES).read_to_end(&mut signature).map_err(DumpError::Read)?;
     Ok(signature)
@@ -66,9 +68,11 @@ fn signature(input: &mut dyn Read) -> Result<Vec<u8>> {
 
 fn unpack<T>(mut input: Box<dyn Read + Send + '_>, engine: Engine, consume: Consumer<'_, T>) -> Result<T> {
     for _ in 0..LAYERS_MAX {
-        let start = signature(&mut input)?;
+        let start = read_signature(&mut input)?;
         let mut whole = Cursor::new(start.clone()).chain(input);
         let is_tar = start.get(257..) == Some(b"ustar");
+        let is_pg_dump_archive = start.starts_with(b"PGDMP") || is_tar && start.starts_with(b"toc.dat\0");
+
         input = match start[..] {
             [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(whole)),
             [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => {
@@ -82,7 +86,7 @@ fn unpack<T>(mut input: Box<dyn Read + Send + '_>, engine: Engine, consume: Cons
             [b'7', b'z', 0xbc, 0xaf, ..] => {
                 return Err(DumpError::Packed { format: "7z", unpack: "7z x -so" });
             }
-            _ if start.starts_with(b"PGDMP") || is_tar && start.starts_with(b"toc.dat\0") => {
+            _ if is_pg_dump_archive => {
                 return from_archive(Archive::Stream(&mut whole), engine, consume);
             }
             _ if is_tar => return Err(DumpError::Packed { format: "tar", unpack: "tar -xOf" }),
@@ -130,6 +134,8 @@ fn from_archive<T>(archive: Archive<'_>, engine: Engine, consume: Consumer<'_, T
     let status = child.wait().map_err(DumpError::Read)?;
     let mut message = String::new();
     errors.rewind().and_then(|()| errors.read_to_string(&mut message)).map_err(DumpError::Read)?;
+
+    // One failure causes others along the pipe, so the arms are ordered from cause to consequence.
     match (consumed, copied) {
         (Err(error @ DumpError::Write(_)), _) => Err(error),
         (_, Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(DumpError::Read(error)),

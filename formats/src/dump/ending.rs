@@ -27,7 +27,7 @@ impl Endings {
     }
 
     /// Records a trailer. Concatenated dumps need one each.
-    fn found(&mut self, ending: &str) {
+    fn see_trailer(&mut self, ending: &str) {
         if let Some(at) = self.expected.iter().rposition(|(known, _)| *known == ending) {
             self.expected.remove(at);
             self.has_seen_ending = true;
@@ -38,37 +38,21 @@ impl Endings {
     pub fn see_comment(&mut self, comment: &[u8], line: u64) -> Option<Engine> {
         let comment = String::from_utf8_lossy(comment);
         let text = comment.strip_prefix("-- ")?.trim();
-        let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| text.starts_with(prefix));
-        let (ending, engine) = match text {
-            "PostgreSQL database dump" => (PG_DUMP, Engine::Postgres),
-            "PostgreSQL database cluster dump" => (PG_DUMPALL, Engine::Postgres),
-            // Dump formats before 10 wrote no trailer, so expect none from them.
-            _ if starts(&["MySQL dump 10.", "MariaDB dump 10."]) => (MYSQLDUMP, Engine::MariaDb),
-            _ if starts(&["Adminer "]) && text.ends_with(" dump") => {
-                (ADMINER, if text.contains("PostgreSQL") { Engine::Postgres } else { Engine::MariaDb })
-            }
-            "phpMyAdmin SQL Dump" => return Some(Engine::MariaDb),
-            _ => {
-                self.is_old_phpmyadmin |= starts(&["version 2.", "version 3."]);
-                match text {
-                    "PostgreSQL database dump complete" => self.found(PG_DUMP),
-                    "PostgreSQL database cluster dump complete" => self.found(PG_DUMPALL),
-                    _ if starts(&["Dump completed"]) => self.found(MYSQLDUMP),
-                    _ if text
-                        .get(..19)
-                        .is_some_and(|start| start.parse::<jiff::civil::DateTime>().is_ok()) =>
-                    {
-                        self.found(ADMINER);
-                    }
-                    _ => {}
-                }
+        if let Some((ending, engine)) = parse_header(text) {
+            self.expected.push((ending, line));
+            return Some(engine);
+        }
+        if text == "phpMyAdmin SQL Dump" {
+            return Some(Engine::MariaDb);
+        }
 
-                return None;
-            }
-        };
-
-        self.expected.push((ending, line));
-        Some(engine)
+        if text.starts_with("version 2.") || text.starts_with("version 3.") {
+            self.is_old_phpmyadmin = true;
+        }
+        if let Some(ending) = parse_trailer(text) {
+            self.see_trailer(ending);
+        }
+        None
     }
 
     pub fn see_statement(&mut self, statement: &Statement, line: u64) {
@@ -78,13 +62,13 @@ impl Endings {
         } else if statement.starts_any(&["COMMIT|END|ABORT", "SET AUTOCOMMIT = 1"])
             || statement.starts("ROLLBACK") && statement.find("TO").is_none()
         {
-            self.found(COMMIT);
+            self.see_trailer(COMMIT);
         } else if statement.starts("SET @ OLD_CHARACTER_SET_CLIENT") && !self.is_old_phpmyadmin {
             self.expect_once(CHARACTER_SET, line);
         } else if statement.starts("SET CHARACTER_SET_CLIENT")
             && statement.find("OLD_CHARACTER_SET_CLIENT").is_some()
         {
-            self.found(CHARACTER_SET);
+            self.see_trailer(CHARACTER_SET);
         }
     }
 
@@ -97,6 +81,46 @@ impl Endings {
     }
 
     pub fn check(&self) -> Result<(), DumpError> {
-        self.expected.first().map_or(Ok(()), |&(ending, line)| Err(DumpError::MissingEnding { ending, line }))
+        match self.expected.first() {
+            Some(&(ending, line)) => Err(DumpError::MissingEnding { ending, line }),
+            None => Ok(()),
+        }
     }
+}
+
+/// The trailer that a comment promises, and the engine that it names, if the comment is a dump program's header.
+fn parse_header(text: &str) -> Option<(&'static str, Engine)> {
+    if text == "PostgreSQL database dump" {
+        Some((PG_DUMP, Engine::Postgres))
+    } else if text == "PostgreSQL database cluster dump" {
+        Some((PG_DUMPALL, Engine::Postgres))
+    } else if text.starts_with("MySQL dump 10.") || text.starts_with("MariaDB dump 10.") {
+        // Dump formats before 10 wrote no trailer, so expect none from them.
+        Some((MYSQLDUMP, Engine::MariaDb))
+    } else if text.starts_with("Adminer ") && text.ends_with(" dump") {
+        let engine = if text.contains("PostgreSQL") { Engine::Postgres } else { Engine::MariaDb };
+        Some((ADMINER, engine))
+    } else {
+        None
+    }
+}
+
+/// Which trailer a comment is, if any.
+fn parse_trailer(text: &str) -> Option<&'static str> {
+    if text == "PostgreSQL database dump complete" {
+        Some(PG_DUMP)
+    } else if text == "PostgreSQL database cluster dump complete" {
+        Some(PG_DUMPALL)
+    } else if text.starts_with("Dump completed") {
+        Some(MYSQLDUMP)
+    } else if starts_with_time(text) {
+        Some(ADMINER)
+    } else {
+        None
+    }
+}
+
+fn starts_with_time(text: &str) -> bool {
+    let start = text.get(.."YYYY-MM-DD hh:mm:ss".len());
+    start.is_some_and(|start| start.parse::<jiff::civil::DateTime>().is_ok())
 }

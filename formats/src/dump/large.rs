@@ -56,37 +56,39 @@ pub fn split(insert: Vec<u8>, syntax: Syntax, delimiter: &[u8]) -> Vec<u8> {
 
 /// Large literals that are a complete value in a row.
 fn large_literals(insert: &[u8], syntax: Syntax) -> Vec<Literal<'_>> {
-    let text = |token: &Token| &insert[token.range.clone()];
-    let mut found = Vec::new();
+    let mut literals = Vec::new();
     let mut value = Vec::<Token>::new();
     for token in lexer::tokens(insert, syntax) {
-        if !matches!(text(&token), b"(" | b"," | b")") {
+        let ends_value = matches!(&insert[token.range.clone()], b"(" | b"," | b")");
+        if !ends_value {
             value.push(token);
             continue;
         }
 
-        if let [.., last] = &value[..]
-            && last.range.len() >= LITERAL_BYTES_MIN
-        {
-            let parts = match (&value[..value.len() - 1], last.kind, text(last)) {
-                ([], Kind::Word, [b'0', b'x', digits @ ..]) if digits.len() % 2 == 0 => Some(("X", digits)),
-                ([], Kind::String, [b'\'', inner @ .., _]) if str::from_utf8(inner).is_ok() => {
-                    Some(("", inner))
-                }
-                ([first], Kind::String, [b'\'', inner @ .., _]) if text(first) == b"_binary" => {
-                    Some(("_binary", inner))
-                }
-                _ => None,
-            };
-
-            let range = value[0].range.start..last.range.end;
-            found.extend(parts.map(|(prefix, contents)| Literal { range, prefix, contents }));
+        if let Some(literal) = as_large_literal(insert, &value) {
+            literals.push(literal);
         }
-
         value.clear();
     }
 
-    found
+    literals
+}
+
+/// The literal that the tokens of one value form, if it is large and is `0xHEX`, `'TEXT'` or `_binary 'BYTES'`.
+fn as_large_literal<'a>(insert: &'a [u8], value: &[Token]) -> Option<Literal<'a>> {
+    let (last, before) = value.split_last()?;
+    if last.range.len() < LITERAL_BYTES_MIN {
+        return None;
+    }
+
+    let text = |token: &Token| &insert[token.range.clone()];
+    let (prefix, contents) = match (before, last.kind, text(last)) {
+        ([], Kind::Word, [b'0', b'x', digits @ ..]) if digits.len() % 2 == 0 => ("X", digits),
+        ([], Kind::String, [b'\'', inner @ .., _]) if str::from_utf8(inner).is_ok() => ("", inner),
+        ([first], Kind::String, [b'\'', inner @ .., _]) if text(first) == b"_binary" => ("_binary", inner),
+        _ => return None,
+    };
+    Some(Literal { range: value[0].range.start..last.range.end, prefix, contents })
 }
 
 /// Splits a literal into chunks, never inside an escape sequence, a doubled quote or a UTF-8 character.
@@ -94,6 +96,7 @@ fn chunks(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let mut end = 0;
         while let Some(byte) = rest.get(end) {
+            // A UTF-8 character continues with bytes of the form `10xxxxxx`, and has at most four bytes.
             let continues_character = byte & 0xc0 == 0x80 && end < CHUNK_BYTES + 4;
             if end >= CHUNK_BYTES && !continues_character {
                 break;

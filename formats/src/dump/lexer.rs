@@ -44,52 +44,59 @@ pub struct Token {
 pub fn first(text: &[u8], syntax: Syntax) -> Option<(Kind, usize)> {
     use Engine::{MariaDb, Postgres};
 
-    let run = |from: usize, belongs: fn(&u8) -> bool| {
-        from + text[from..].iter().position(|byte| !belongs(byte)).unwrap_or(text.len() - from)
-    };
-
     Some(match (syntax.engine, text) {
         (_, []) => return None,
-        (_, [byte, ..]) if byte.is_ascii_whitespace() => (Kind::Blank, run(0, u8::is_ascii_whitespace)),
+        (_, [byte, ..]) if byte.is_ascii_whitespace() => {
+            (Kind::Blank, end_of_run(text, 0, u8::is_ascii_whitespace))
+        }
         (Postgres, [b'-', b'-', ..]) | (MariaDb, [b'#', ..] | [b'-', b'-'] | [b'-', b'-', ..=b' ', ..]) => {
             (Kind::Comment, line_length(text))
         }
-        (Postgres, [b'/', b'*', ..]) => (Kind::Comment, nested_comment(text)?),
+        (Postgres, [b'/', b'*', ..]) => (Kind::Comment, nested_comment_length(text)?),
         (MariaDb, [b'/', b'*', b'!', ..]) if !is_sandbox_line(text) => {
-            (Kind::VersionGuard, run(3, u8::is_ascii_digit))
+            (Kind::VersionGuard, end_of_run(text, 3, u8::is_ascii_digit))
         }
         (MariaDb, [b'/', b'*', b'M', b'!', ..]) if !is_sandbox_line(text) => {
-            (Kind::VersionGuard, run(4, u8::is_ascii_digit))
+            (Kind::VersionGuard, end_of_run(text, 4, u8::is_ascii_digit))
         }
-        (MariaDb, [b'/', b'*', rest @ ..]) => (Kind::Comment, find(rest, b"*/")? + 4),
+        (MariaDb, [b'/', b'*', rest @ ..]) => (Kind::Comment, find(rest, b"*/")? + "/**/".len()),
         (MariaDb, [b'*', b'/', rest @ ..]) if !rest.starts_with(b"*") => (Kind::VersionGuard, 2),
-        (Postgres, [b'e' | b'E', b'\'', ..]) => (Kind::String, 1 + quoted(&text[1..], Some(b'\\'))?),
+        (Postgres, [b'e' | b'E', b'\'', ..]) => (Kind::String, 1 + quoted_length(&text[1..], Some(b'\\'))?),
         (_, [b'\'', ..]) | (MariaDb, [b'"', ..]) => {
-            (Kind::String, quoted(text, syntax.backslash_escapes.then_some(b'\\'))?)
+            (Kind::String, quoted_length(text, syntax.backslash_escapes.then_some(b'\\'))?)
         }
-        (Postgres, [b'"', ..]) | (MariaDb, [b'`', ..]) => (Kind::QuotedName, quoted(text, None)?),
-        (Postgres, [b'$', ..]) => {
-            let end = run(1, |byte| is_word_byte(byte) && *byte != b'$');
-            if text.get(end) != Some(&b'$') || text[1].is_ascii_digit() {
-                return Some((Kind::Symbol, 1));
-            }
-            let (tag, rest) = text.split_at(end + 1);
-            (Kind::String, find(rest, tag)? + 2 * tag.len())
-        }
-        (_, [byte, ..]) if is_word_byte(byte) => (Kind::Word, run(0, is_word_byte)),
+        (Postgres, [b'"', ..]) | (MariaDb, [b'`', ..]) => (Kind::QuotedName, quoted_length(text, None)?),
+        (Postgres, [b'$', ..]) => dollar_token(text)?,
+        (_, [byte, ..]) if is_word_byte(byte) => (Kind::Word, end_of_run(text, 0, is_word_byte)),
         _ => (Kind::Symbol, 1),
     })
+}
+
+/// The offset of the first byte, from `from` on, that does not belong to a run.
+fn end_of_run(text: &[u8], from: usize, belongs: fn(&u8) -> bool) -> usize {
+    from + text[from..].iter().take_while(|byte| belongs(byte)).count()
+}
+
+/// The token that starts with PostgreSQL's `$`: a string such as `$tag$text$tag$`, or else the sign alone.
+fn dollar_token(text: &[u8]) -> Option<(Kind, usize)> {
+    let tag_end = end_of_run(text, 1, |byte| is_word_byte(byte) && *byte != b'$');
+    if text.get(tag_end) != Some(&b'$') || text[1].is_ascii_digit() {
+        return Some((Kind::Symbol, 1));
+    }
+
+    let (tag, rest) = text.split_at(tag_end + 1);
+    Some((Kind::String, find(rest, tag)? + 2 * tag.len()))
 }
 
 /// The tokens of a complete statement, without blanks, comments and version guards.
 pub fn tokens(text: &[u8], syntax: Syntax) -> impl Iterator<Item = Token> {
     let mut at = 0;
-    let all = std::iter::from_fn(move || {
+    let tokens = std::iter::from_fn(move || {
         let (kind, length) = first(&text[at..], syntax)?;
         at += length;
         Some(Token { kind, range: at - length..at })
     });
-    all.filter(|token| !matches!(token.kind, Kind::Blank | Kind::Comment | Kind::VersionGuard))
+    tokens.filter(|token| !matches!(token.kind, Kind::Blank | Kind::Comment | Kind::VersionGuard))
 }
 
 pub fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
@@ -112,7 +119,7 @@ fn is_sandbox_line(text: &[u8]) -> bool {
 }
 
 /// Returns the length of a quoted token. A doubled quote does not end it.
-fn quoted(text: &[u8], escape: Option<u8>) -> Option<usize> {
+fn quoted_length(text: &[u8], escape: Option<u8>) -> Option<usize> {
     let quote = text[0];
     let mut at = 1;
     loop {
@@ -124,7 +131,7 @@ fn quoted(text: &[u8], escape: Option<u8>) -> Option<usize> {
     }
 }
 
-fn nested_comment(text: &[u8]) -> Option<usize> {
+fn nested_comment_length(text: &[u8]) -> Option<usize> {
     let mut depth = 1;
     let mut at = 2;
     while depth > 0 {

@@ -74,16 +74,16 @@ impl Rules {
         if let Some(action) = report.roles.adapt(statement, owner) {
             return action;
         }
-        if let Some(note) = omission(statement) {
+        if let Some(note) = omission_note(statement) {
             return Action::Omit(note);
         }
-        if let Some(replacement) = self.transaction(statement) {
+        if let Some(replacement) = self.adapt_transaction(statement) {
             report.note("merged the dump's transactions into one");
             return Action::Replace(replacement);
         }
 
         if statement.starts("CREATE EXTENSION") {
-            return extension(statement, report);
+            return adapt_extension(statement, report);
         }
 
         if statement.starts("CREATE") {
@@ -99,7 +99,7 @@ impl Rules {
 
     /// Turns the dump's own transactions into savepoints, so that its `COMMIT` cannot commit half of the
     /// import.
-    fn transaction(&mut self, statement: &Statement) -> Option<&'static str> {
+    fn adapt_transaction(&mut self, statement: &Statement) -> Option<&'static str> {
         if statement.starts_any(&["BEGIN", "START TRANSACTION"]) {
             let is_nested = std::mem::replace(&mut self.is_in_transaction, true);
             return Some(if is_nested { "" } else { "SAVEPOINT scp_import" });
@@ -112,7 +112,8 @@ impl Rules {
         } else {
             return None;
         };
-        Some(if std::mem::take(&mut self.is_in_transaction) { end } else { "" })
+        let was_in_transaction = std::mem::take(&mut self.is_in_transaction);
+        Some(if was_in_transaction { end } else { "" })
     }
 
     /// The PL/pgSQL exception clause for a statement that may fail without any loss of data.
@@ -164,7 +165,7 @@ fn connected_database(arguments: &str) -> String {
     name.trim().trim_matches(['"', '\'', ';']).to_owned()
 }
 
-fn omission(statement: &Statement) -> Option<&'static str> {
+fn omission_note(statement: &Statement) -> Option<&'static str> {
     if statement.starts("SET default_tablespace = ?") && !statement.name(3).is_empty() {
         return Some("left out tablespaces");
     }
@@ -175,7 +176,7 @@ fn omission(statement: &Statement) -> Option<&'static str> {
     OMITTED.iter().find(|(_, patterns)| statement.starts_any(patterns)).map(|(note, _)| *note)
 }
 
-fn extension(statement: &mut Statement, report: &mut Report) -> Action {
+fn adapt_extension(statement: &mut Statement, report: &mut Report) -> Action {
     let is_conditional = statement.is(2, "IF NOT EXISTS");
     let name = statement.name(if is_conditional { 5 } else { 2 });
     if name == "plpgsql" {

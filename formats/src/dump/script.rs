@@ -1,7 +1,10 @@
 //! Splits a stream of SQL into statements, comments and client commands. It buffers one statement or one line of
 //! `COPY` data, never the whole dump.
 
-use std::io::{BufRead, BufReader, Read};
+use std::{
+    io::{BufRead, BufReader, Read},
+    ops::Range,
+};
 
 use super::{
     DumpError, Engine,
@@ -65,8 +68,9 @@ impl<'a> Script<'a> {
 
         let before = self.buffer.len();
         let mut input = self.input.by_ref().take((BUFFER_BYTES_MAX - before) as u64);
-        let read = input.by_ref().take(before.max(READ_BYTES) as u64).read_to_end(&mut self.buffer);
-        read.and_then(|_| input.read_until(b'\n', &mut self.buffer)).map_err(DumpError::Read)?;
+        let wanted = before.max(READ_BYTES) as u64;
+        input.by_ref().take(wanted).read_to_end(&mut self.buffer).map_err(DumpError::Read)?;
+        input.read_until(b'\n', &mut self.buffer).map_err(DumpError::Read)?;
         if self.buffer.len() == BUFFER_BYTES_MAX {
             return Err(DumpError::TooLong { line: self.line });
         }
@@ -100,12 +104,14 @@ impl<'a> Script<'a> {
                 return Ok(Some(token));
             }
 
-            if !self.read_more()? {
-                return match at == self.rest().len() {
-                    true => Ok(None),
-                    false => Err(DumpError::Truncated { line: self.line, inside: "statement or comment" }),
-                };
+            let has_more = self.read_more()?;
+            if has_more {
+                continue;
             }
+            if at == self.rest().len() {
+                return Ok(None);
+            }
+            return Err(DumpError::Truncated { line: self.line, inside: "statement or comment" });
         }
     }
 
@@ -120,38 +126,47 @@ impl<'a> Script<'a> {
         let belongs = |end: &usize| {
             lexer::is_word_byte(&rest[*end]) && (*end == 0 || !rest[*end..].starts_with(&self.delimiter))
         };
-        Some((0..rest.len()).take_while(belongs).count()).filter(|length| *length > 0)
+        let length = (0..rest.len()).take_while(belongs).count();
+        (length > 0).then_some(length)
     }
 
     pub fn next_piece(&mut self) -> Result<Option<(Piece, Vec<u8>)>, DumpError> {
         let Some((kind, length)) = self.token_at(0)? else { return Ok(None) };
         let rest = self.rest();
-        let (piece, length) = match kind {
-            Kind::Blank => (Piece::Blank, length),
-            Kind::Comment => (Piece::Comment, length),
+        let (piece, length) = if kind == Kind::Blank {
+            (Piece::Blank, length)
+        } else if kind == Kind::Comment {
+            (Piece::Comment, length)
+        } else if rest.starts_with(b"--") {
             // Between statements, the mariadb client does not require a space after the dashes.
-            _ if rest.starts_with(b"--") => (Piece::Comment, lexer::line_length(rest)),
-            _ if rest[0] == b'\\' => (Piece::Command, lexer::line_length(rest)),
-            _ if rest[..length].eq_ignore_ascii_case(b"DELIMITER") => {
-                let line = &rest[..lexer::line_length(rest)];
-                let argument = line[length..].split(u8::is_ascii_whitespace).find(|word| !word.is_empty());
-                let argument = argument.map(<[u8]>::to_vec);
-                let length = line.len();
-
-                // Change the delimiter only for MariaDB. Adminer also writes `DELIMITER` lines into
-                // PostgreSQL dumps, where they have no effect.
-                if let (Some(argument), Engine::MariaDb) = (argument, self.syntax.engine) {
-                    self.delimiter = argument;
-                }
-                (Piece::Delimiter, length)
-            }
-            _ => return self.statement().map(Some),
+            (Piece::Comment, lexer::line_length(rest))
+        } else if rest[0] == b'\\' {
+            (Piece::Command, lexer::line_length(rest))
+        } else if rest[..length].eq_ignore_ascii_case(b"DELIMITER") {
+            let line_length = lexer::line_length(rest);
+            self.change_delimiter(length..line_length);
+            (Piece::Delimiter, line_length)
+        } else {
+            return self.take_statement().map(Some);
         };
 
         Ok(Some((piece, self.take(length))))
     }
 
-    fn statement(&mut self) -> Result<(Piece, Vec<u8>), DumpError> {
+    /// Obeys a `DELIMITER` line, whose arguments are at this range of [`Self::rest`].
+    fn change_delimiter(&mut self, arguments: Range<usize>) {
+        // Adminer also writes `DELIMITER` lines into PostgreSQL dumps, where they have no effect.
+        if self.syntax.engine != Engine::MariaDb {
+            return;
+        }
+
+        let argument = self.rest()[arguments].split(u8::is_ascii_whitespace).find(|word| !word.is_empty());
+        if let Some(argument) = argument {
+            self.delimiter = argument.to_vec();
+        }
+    }
+
+    fn take_statement(&mut self) -> Result<(Piece, Vec<u8>), DumpError> {
         let mut at = 0;
         let mut nesting = Nesting::default();
         while let Some((kind, length)) = self.token_at(at)? {

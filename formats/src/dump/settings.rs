@@ -67,7 +67,7 @@ impl SessionSettings {
         }
 
         let subject = || Some(statement.name(2));
-        let (audience, at) = if statement.starts("ALTER DATABASE ? SET ? TO|= ?") {
+        let (audience, name_at) = if statement.starts("ALTER DATABASE ? SET ? TO|= ?") {
             (Audience { role: None, database: subject() }, 4)
         } else if statement.starts("ALTER ROLE|USER ? SET ? TO|= ?") {
             (Audience { role: subject(), database: None }, 4)
@@ -77,9 +77,9 @@ impl SessionSettings {
             return;
         };
 
-        let name = statement.name(at).to_ascii_lowercase();
+        let name = statement.name(name_at).to_ascii_lowercase();
         if KEPT.contains(&name.as_str()) || name.contains('.') || name == READ_ONLY {
-            let tokens = (at + 2..statement.token_count()).filter(|token| !statement.is(*token, ","));
+            let tokens = (name_at + 2..statement.token_count()).filter(|token| !statement.is(*token, ","));
             let values = tokens.map(|token| statement.name(token)).collect();
             self.stated.entry(audience).or_default().insert(name, values);
         }
@@ -87,16 +87,20 @@ impl SessionSettings {
 
     /// The own settings of these roles in the selected database. A later one overrides an earlier one.
     pub(super) fn of_roles(&self, database: Option<&String>, roles: &BTreeSet<&str>) -> Vec<RoleSetting> {
-        let mut found = Vec::new();
+        let mut role_settings = Vec::new();
         for (audience, settings) in self.stated.iter().filter(|(audience, _)| audience.is_in(database)) {
             let Some(role) = audience.role.as_ref().filter(|role| roles.contains(role.as_str())) else {
                 continue;
             };
             for (name, values) in settings {
-                found.push(RoleSetting { role: role.clone(), name: name.clone(), values: values.clone() });
+                role_settings.push(RoleSetting {
+                    role: role.clone(),
+                    name: name.clone(),
+                    values: values.clone(),
+                });
             }
         }
-        found
+        role_settings
     }
 
     /// What the owner's sessions had in the selected database, as the text that follows `SET`, by name.
@@ -118,12 +122,18 @@ impl SessionSettings {
             }
         }
 
-        let literal = |value: &String| format!("E'{}'", value.replace('\\', r"\\").replace('\'', "''"));
-        let clause = |(name, values): (String, Vec<String>)| {
-            let values: Vec<String> = values.iter().map(literal).collect();
-            let clause = format!("\"{}\" TO {}", name.replace('"', "\"\""), values.join(", "));
-            (name, clause)
-        };
-        settings.into_iter().map(clause).collect()
+        let mut clauses = BTreeMap::new();
+        for (name, values) in settings {
+            let clause = set_clause(&name, &values);
+            clauses.insert(name, clause);
+        }
+        clauses
     }
+}
+
+/// The text that follows `SET`, such as `"search_path" TO E'shop', E'public'`.
+fn set_clause(name: &str, values: &[String]) -> String {
+    let literal = |value: &String| format!("E'{}'", value.replace('\\', r"\\").replace('\'', "''"));
+    let literals: Vec<String> = values.iter().map(literal).collect();
+    format!("\"{}\" TO {}", name.replace('"', "\"\""), literals.join(", "))
 }

@@ -98,10 +98,13 @@ impl Statement {
     /// The index of the parenthesis that closes the one at `open`.
     pub fn closing(&self, open: usize) -> Option<usize> {
         let mut depth = 0;
-        (open..self.tokens.len()).find(|at| {
-            depth += i32::from(self.token(*at) == b"(") - i32::from(self.token(*at) == b")");
-            depth == 0
-        })
+        for at in open..self.tokens.len() {
+            depth += i32::from(self.token(at) == b"(") - i32::from(self.token(at) == b")");
+            if depth == 0 {
+                return Some(at);
+            }
+        }
+        None
     }
 
     pub fn replace(&mut self, at: usize, text: impl Into<String>) {

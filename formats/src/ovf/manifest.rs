@@ -33,20 +33,28 @@ pub struct Digest {
 
 /// Parses a manifest into digests, keyed by file name in [composed Unicode form](super::composed).
 pub fn read(text: &str) -> Result<BTreeMap<String, Digest>, String> {
-    let entry = |line: &str| {
-        let (subject, hex) = line.rsplit_once('=')?;
-        let (algorithm, rest) = subject.split_once('(')?;
-        let algorithm = Algorithm::named(algorithm)?;
-        let name = rest.trim_end().strip_suffix(')')?.trim_start_matches("./");
-        Some((super::composed(name), Digest { algorithm, hex: hex.trim().to_ascii_lowercase() }))
-    };
+    let text = text.trim_start_matches('\u{feff}').trim_end_matches('\0');
 
-    let lines = text.trim_start_matches('\u{feff}').trim_end_matches('\0').lines().zip(1..);
-    let wrong = |number| format!("line {number} is not SHA1, SHA256 or SHA512, a file name and a digest");
-    lines
-        .filter(|(line, _)| !line.trim().is_empty())
-        .map(|(line, number)| entry(line).ok_or_else(|| wrong(number)))
-        .collect()
+    let mut digests = BTreeMap::new();
+    for (line, number) in text.lines().zip(1..) {
+        if line.trim().is_empty() {
+            continue;
+        }
+        let Some((name, digest)) = parse_line(line) else {
+            return Err(format!("line {number} is not SHA1, SHA256 or SHA512, a file name and a digest"));
+        };
+        digests.insert(name, digest);
+    }
+    Ok(digests)
+}
+
+/// The file name and the digest in `ALGORITHM(NAME)= HEX`.
+fn parse_line(line: &str) -> Option<(String, Digest)> {
+    let (subject, hex) = line.rsplit_once('=')?;
+    let (algorithm, rest) = subject.split_once('(')?;
+    let algorithm = Algorithm::named(algorithm)?;
+    let name = rest.trim_end().strip_suffix(')')?.trim_start_matches("./");
+    Some((super::composed(name), Digest { algorithm, hex: hex.trim().to_ascii_lowercase() }))
 }
 
 impl fmt::Display for Digest {

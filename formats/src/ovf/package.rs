@@ -124,12 +124,11 @@ impl Folder {
 
     /// Finds a file by name. Some exporters write a name as a URL, and others unencoded.
     pub fn get(&self, name: &str) -> Result<PackageFile> {
-        let found = match self.find(name)? {
-            None => self.find(&percent_decoded(name))?,
-            found => found,
-        };
+        if let Some(file) = self.find(name)? {
+            return Ok(file);
+        }
 
-        found.ok_or_else(|| {
+        self.find(&percent_decoded(name))?.ok_or_else(|| {
             Error::invalid(format!("{name} is missing: the descriptor names it, and it is not beside it"))
                 .remedy("copy all files of the VM, or export it again")
         })
@@ -165,23 +164,25 @@ impl Medium {
         };
         observer.say(format!("Decompressing {}.", first.name));
 
-        let unpack = || -> io::Result<NamedTempFile> {
-            let mut all: Box<dyn Read> = Box::new(io::empty());
-            for member in &self.data {
-                all = Box::new(all.chain(member.open()?));
-            }
-            let mut file = NamedTempFile::new()?;
-            io::copy(&mut flate2::read::MultiGzDecoder::new(all).take(IMAGE_BYTES_MAX + 1), &mut file)?;
-            Ok(file)
-        };
-
-        let file = unpack().map_err(|error| {
+        let file = self.decompress().map_err(|error| {
             let failed =
                 Error::new(ErrorKind::Unpacking, format!("{} cannot be decompressed: {error}", first.name));
             let is_full = error.kind() == io::ErrorKind::StorageFull;
             failed.remedy(if is_full { "set TMPDIR to a directory with free space" } else { COPY_AGAIN })
         })?;
         Ok((vec![FilePart::whole(file.path())], Some(file)))
+    }
+
+    fn decompress(&self) -> io::Result<NamedTempFile> {
+        let mut compressed: Box<dyn Read> = Box::new(io::empty());
+        for member in &self.data {
+            compressed = Box::new(compressed.chain(member.open()?));
+        }
+
+        let mut file = NamedTempFile::new()?;
+        let mut image = flate2::read::MultiGzDecoder::new(compressed).take(IMAGE_BYTES_MAX + 1);
+        io::copy(&mut image, &mut file)?;
+        Ok(file)
     }
 }
 
@@ -195,7 +196,8 @@ impl Package {
     pub fn open(path: &Path) -> Result<Self> {
         let file = PackageFile::whole(path)?;
         let head = file.bytes(0, 512)?;
-        if head.get(257..262) == Some(b"ustar") {
+        let is_tar = head.get(257..262) == Some(b"ustar");
+        if is_tar {
             return Self::of_archive(&file);
         }
         if descriptor::text(&head).trim_start().starts_with('<') {
@@ -203,9 +205,11 @@ impl Package {
         }
 
         let shown = quoted(&path.to_string_lossy());
-        let remedy = match head.starts_with(b"\x1f\x8b") {
-            true => format!("it is compressed: gunzip < {shown} > plain.ova"),
-            false => format!("a single disk is an image: scpctl image add {shown}"),
+        let is_gzip = head.starts_with(b"\x1f\x8b");
+        let remedy = if is_gzip {
+            format!("it is compressed: gunzip < {shown} > plain.ova")
+        } else {
+            format!("a single disk is an image: scpctl image add {shown}")
         };
         Err(Error::invalid(format!("{} is neither an OVA nor an OVF descriptor", path.display()))
             .remedy(remedy))
@@ -243,7 +247,8 @@ impl Package {
 
     pub fn medium(&self, file: &ExportedFile) -> Result<Medium> {
         let chunk = |number: usize| format!("{}.{number:09}", file.name);
-        let mut files = vec![self.folder.get(&if file.is_chunked { chunk(0) } else { file.name.clone() })?];
+        let first_name = if file.is_chunked { chunk(0) } else { file.name.clone() };
+        let mut files = vec![self.folder.get(&first_name)?];
         while file.is_chunked
             && let Some(next) = self.folder.find(&percent_decoded(&chunk(files.len())))?
         {
@@ -272,15 +277,7 @@ impl Package {
         media: impl Iterator<Item = &'a Medium>,
         observer: &dyn Observer,
     ) -> Result<Digests> {
-        let own = Path::new(&self.descriptor.name).with_extension("mf");
-        let other = match &self.folder {
-            Folder::Archive(members) => {
-                members.values().find(|member| member.name.ends_with(".mf") && !member.name.starts_with("._"))
-            }
-            Folder::Directory(_) => None,
-        };
-
-        let Some(listing) = self.folder.find(&own.to_string_lossy())?.or(other.cloned()) else {
+        let Some(listing) = self.find_manifest()? else {
             observer.say(
                 "warning: there is no manifest (.mf), so the files are not checked against digests".into(),
             );
@@ -308,6 +305,19 @@ impl Package {
         }
 
         Ok(digests)
+    }
+
+    /// The manifest that is named like the descriptor, or else any in the archive.
+    fn find_manifest(&self) -> Result<Option<PackageFile>> {
+        let usual_name = Path::new(&self.descriptor.name).with_extension("mf");
+        if let Some(file) = self.folder.find(&usual_name.to_string_lossy())? {
+            return Ok(Some(file));
+        }
+
+        let Folder::Archive(members) = &self.folder else { return Ok(None) };
+        let is_manifest =
+            |member: &&PackageFile| member.name.ends_with(".mf") && !member.name.starts_with("._");
+        Ok(members.values().find(is_manifest).cloned())
     }
 }
 

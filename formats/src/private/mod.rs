@@ -158,14 +158,14 @@ fn starts_php(text: &str) -> bool {
 
 /// Recognises databases, keys, and the output of dump programs.
 fn by_marks(head: &str) -> Option<Private> {
-    let has_line = |is_it: fn(&str) -> bool| head.lines().any(is_it);
+    let has_dump_mark = |line: &str| DUMP_MARKS.iter().any(|mark| line.starts_with(mark));
+    let begins_key = |line: &str| line.starts_with("-----BEGIN ") && line.contains("PRIVATE KEY");
+
     if head.starts_with("SQLite format 3\0") {
         Some(Private::Database)
-    } else if head.starts_with("PGDMP")
-        || has_line(|line| DUMP_MARKS.iter().any(|mark| line.starts_with(mark)))
-    {
+    } else if head.starts_with("PGDMP") || head.lines().any(has_dump_mark) {
         Some(Private::Dump)
-    } else if has_line(|line| line.starts_with("-----BEGIN ") && line.contains("PRIVATE KEY")) {
+    } else if head.lines().any(begins_key) {
         Some(Private::Key)
     } else {
         None

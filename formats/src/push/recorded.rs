@@ -59,8 +59,9 @@ impl Record {
 
         let mut record = Self { dropped: prepared.reset.clone(), ..Self::default() };
         for (key, source) in before.stated.iter().filter(|(key, _)| !prepared.origins.contains_key(*key)) {
-            if prepared.origin_files.contains(source) || is_other_runtime && OF_THE_RUNTIME.contains(&&**key)
-            {
+            let is_removed_from_file = prepared.origin_files.contains(source);
+            let is_for_old_runtime = is_other_runtime && OF_THE_RUNTIME.contains(&key.as_str());
+            if is_removed_from_file || is_for_old_runtime {
                 // Do not reset shared directories: a directory stays shared until an explicit list leaves it
                 // out.
                 if key != "shared" {
@@ -71,7 +72,7 @@ impl Record {
             }
         }
 
-        record.settings = values(before);
+        record.settings = current_settings(before);
         record.settings.retain_recorded(|key| record.kept.contains_key(key));
         Ok(record)
     }
@@ -112,7 +113,7 @@ fn check_overlays(before: &v1::App, prepared: &Prepared) -> Result<()> {
 }
 
 /// Converts the application's current configuration to `Settings`, as if the user had stated every value.
-fn values(before: &v1::App) -> Settings {
+fn current_settings(before: &v1::App) -> Settings {
     let Ok(program) = Program::try_from(&before.program) else { return Settings::default() };
     let shared = before.mounts.iter().map(|mount| SharedDirectory { path: mount.path.clone(), share: None });
 

@@ -98,20 +98,25 @@ pub(crate) fn archive(file: &FileEntry, workspace: &Workspace) -> Result<Unpacke
     } else if head.starts_with(b"PK") {
         return Err(Error::damaged("at its end", "the ZIP directory is missing"));
     } else {
-        let is_page = head.trim_ascii_start().get(..5).is_some_and(|start| {
-            start.eq_ignore_ascii_case(b"<!doc") || start.eq_ignore_ascii_case(b"<html")
-        });
-        let nature = if is_page {
-            "the file is an HTML page, not an archive".into()
-        } else {
-            scp_model::texts::file_not_archive()
-        };
-        let remedy =
-            texts::package_directory_zip_tar_archive().semicolon(&texts::push_single_file_push_directory());
-        return Err(Error::package(scp_model::texts::sentences(&nature, &remedy)));
+        return Err(not_an_archive(&head));
     }
 
     Ok(Unpacked { tree: builder.tree, original, warnings: builder.warnings })
+}
+
+/// The error for a file in no known format, which starts with `head`.
+fn not_an_archive(head: &[u8]) -> Error {
+    let start = head.trim_ascii_start().get(..5).unwrap_or_default();
+    let is_page = start.eq_ignore_ascii_case(b"<!doc") || start.eq_ignore_ascii_case(b"<html");
+    let nature = if is_page {
+        "the file is an HTML page, not an archive".into()
+    } else {
+        scp_model::texts::file_not_archive()
+    };
+
+    let remedy =
+        texts::package_directory_zip_tar_archive().semicolon(&texts::push_single_file_push_directory());
+    Error::package(scp_model::texts::sentences(&nature, &remedy))
 }
 
 fn is_junk(name: &str) -> bool {
@@ -186,7 +191,9 @@ impl Builder {
         let before = self.tree.entries.len();
         let target_bytes = if let Entry::Link(target) = &entry { target.len() } else { 0 };
         self.tree.insert(name.clone(), entry)?;
-        self.name_bytes += self.tree.entries.len().saturating_sub(before) * name.len() + target_bytes;
+        // The tree also adds missing parent directories, whose paths are shorter than the entry's.
+        let added_entries = self.tree.entries.len().saturating_sub(before);
+        self.name_bytes += added_entries * name.len() + target_bytes;
 
         if self.name_bytes > NAME_BYTES_MAX {
             let limit = NAME_BYTES_MAX >> 20;

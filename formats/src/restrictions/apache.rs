@@ -21,23 +21,25 @@ pub(super) fn read(text: &str) -> Vec<(Option<usize>, Scope)> {
     let stated_root = lines().filter_map(|(_, line)| line.strip_prefix("DocumentRoot")).last();
     let root = stated_root.map(|root| root.trim().trim_matches('"').trim_end_matches('/'));
 
-    let mut found = Vec::new();
+    let mut restrictions = Vec::new();
     let mut open = Vec::new();
     for (number, line) in lines() {
         if line.starts_with("</") {
             open.pop();
         } else if let Some(tag) = line.strip_prefix('<') {
-            open.push(section(tag.trim_end_matches('>'), root));
-        } else if restricts(line) {
-            found.extend(scope(&open).map(|scope| (Some(number), scope)));
+            open.push(parse_section(tag.trim_end_matches('>'), root));
+        } else if restricts(line)
+            && let Some(scope) = scope_of(&open)
+        {
+            restrictions.push((Some(number), scope));
         }
 
         if open.len() > DEPTH_MAX {
             return vec![(Some(number), Scope::Unknown)];
         }
     }
-    found.dedup_by(|(_, later), (_, earlier)| later == earlier);
-    found
+    restrictions.dedup_by(|(_, later), (_, earlier)| later == earlier);
+    restrictions
 }
 
 fn restricts(line: &str) -> bool {
@@ -49,7 +51,7 @@ fn restricts(line: &str) -> bool {
     }
 }
 
-fn section(tag: &str, root: Option<&str>) -> Section {
+fn parse_section(tag: &str, root: Option<&str>) -> Section {
     let (name, argument) = tag.split_once(char::is_whitespace).unwrap_or((tag, ""));
     let name = name.to_ascii_lowercase();
     let is_regex = name.ends_with("match") || argument.trim().starts_with('~');
@@ -60,6 +62,7 @@ fn section(tag: &str, root: Option<&str>) -> Section {
         ("location", _) if is_regex => from_pcre(argument),
         ("location", _) => matching(format!("^{}(?:/|$)", glob(argument))),
         ("files", _) if is_regex => {
+            // A file's name starts after a slash of the path. NUL protects the `^` of a negated class meanwhile.
             from_pcre(&argument.replace("[^", "\0").replace('^', "/").replace('\0', "[^"))
         }
         ("files", _) => matching(format!("/{}$", glob(argument))),
@@ -76,7 +79,7 @@ fn section(tag: &str, root: Option<&str>) -> Section {
     Section::Paths(argument.to_owned(), paths)
 }
 
-fn scope(open: &[Section]) -> Option<Scope> {
+fn scope_of(open: &[Section]) -> Option<Scope> {
     let mut shown = "/";
     let mut closed = ClosedPath::default();
     for section in open {

@@ -108,6 +108,17 @@ impl Change {
     fn database_name(&self) -> Option<String> {
         self.database.as_ref().map(|pattern| pattern.replace('\\', ""))
     }
+
+    /// Whether the change names this database literally, or is for any database.
+    fn names_database(&self, database: Option<&str>) -> bool {
+        self.database.is_none() || self.database_name().as_deref() == database
+    }
+
+    /// Whether the change is for whole databases, and its pattern matches this one.
+    fn matches_database(&self, database: Option<&str>) -> bool {
+        let (Some(pattern), Some(name)) = (&self.database, database) else { return false };
+        self.object == Object::Database && is_like(name, pattern)
+    }
 }
 
 #[derive(Default)]
@@ -119,23 +130,17 @@ struct Grantee {
 impl Grantee {
     /// Its own privileges in a database, whose name may be unknown.
     fn privileges(&self, database: Option<&str>) -> BTreeMap<Object, Privileges> {
-        let is_named =
-            |change: &Change| change.database.is_none() || change.database_name().as_deref() == database;
         // The server uses a pattern only if no grant names the database itself.
         let is_exact = |change: &Change| {
-            change.object == Object::Database && change.database.is_some() && is_named(change)
+            change.object == Object::Database && change.database.is_some() && change.names_database(database)
         };
         let uses_patterns = !self.changes.iter().any(is_exact);
-        let is_matched = |change: &Change| {
-            let compared = change.database.as_deref().zip(database);
-            change.object == Object::Database
-                && compared.is_some_and(|(pattern, name)| is_like(name, pattern))
+        let applies = |change: &&Change| {
+            change.names_database(database) || uses_patterns && change.matches_database(database)
         };
 
         let mut held: BTreeMap<Object, Privileges> = BTreeMap::new();
-        for change in
-            self.changes.iter().filter(|change| is_named(change) || uses_patterns && is_matched(change))
-        {
+        for change in self.changes.iter().filter(applies) {
             let privileges = held.entry(change.object.clone()).or_default();
             *privileges = if change.is_granted {
                 &*privileges | &change.privileges

@@ -6,7 +6,7 @@ use super::{Change, Grants, Object};
 use crate::dump::statement::Statement;
 
 /// Splits tokens at the commas outside parentheses. No part is empty.
-fn parts(statement: &Statement, tokens: Range<usize>) -> Vec<Range<usize>> {
+fn split_at_commas(statement: &Statement, tokens: Range<usize>) -> Vec<Range<usize>> {
     let mut parts = Vec::new();
     let mut start = tokens.start;
     let mut depth = 0;
@@ -25,13 +25,13 @@ fn parts(statement: &Statement, tokens: Range<usize>) -> Vec<Range<usize>> {
 
 /// The name with which each part starts.
 fn names(statement: &Statement, tokens: Range<usize>) -> Vec<String> {
-    let parts = parts(statement, tokens).into_iter();
+    let parts = split_at_commas(statement, tokens).into_iter();
     let named = parts.filter(|part| !statement.is(part.start, "CURRENT_USER|CURRENT_ROLE"));
     named.map(|part| statement.name(part.start)).collect()
 }
 
 /// The database and the object that follow `ON`. `current` is the database of an unqualified name.
-fn target(statement: &Statement, on: usize, current: Option<&str>) -> Option<(Option<String>, Object)> {
+fn parse_target(statement: &Statement, on: usize, current: Option<&str>) -> Option<(Option<String>, Object)> {
     let has_kind = statement.is(on + 1, "TABLE|FUNCTION|PROCEDURE") && !statement.is(on + 2, ".");
     let first = on + 1 + usize::from(has_kind);
     let is_qualified = statement.is(first + 1, ".");
@@ -40,9 +40,12 @@ fn target(statement: &Statement, on: usize, current: Option<&str>) -> Option<(Op
         return None;
     }
 
-    let database = match is_qualified {
-        true => (!statement.is(first, "*")).then(|| statement.name(first)),
-        false => current.map(str::to_owned),
+    let database = if !is_qualified {
+        current.map(str::to_owned)
+    } else if statement.is(first, "*") {
+        None
+    } else {
+        Some(statement.name(first))
     };
     let name = statement.name(last);
     let object = if statement.is(last, "*") {
@@ -58,12 +61,12 @@ fn target(statement: &Statement, on: usize, current: Option<&str>) -> Option<(Op
 }
 
 /// What a statement with `ON` changes for each of its grantees.
-fn changes(statement: &Statement, on: usize, current: Option<&str>) -> Vec<Change> {
-    let Some((database, object)) = target(statement, on, current) else { return Vec::new() };
+fn parse_changes(statement: &Statement, on: usize, current: Option<&str>) -> Vec<Change> {
+    let Some((database, object)) = parse_target(statement, on, current) else { return Vec::new() };
     let is_granted = statement.starts("GRANT");
 
     let mut changes = Vec::new();
-    for part in parts(statement, 1..on) {
+    for part in split_at_commas(statement, 1..on) {
         let open = part.clone().find(|at| statement.is(*at, "("));
         let words: Vec<String> =
             (part.start..open.unwrap_or(part.end)).map(|at| statement.name(at)).collect();
@@ -96,14 +99,16 @@ impl Grants {
 
         for name in names(statement, to + 1..statement.token_count()) {
             let grantee = self.grantee(&name);
-            match on {
-                Some(on) => grantee.changes.extend(changes(statement, on, current)),
-                None if statement.starts("GRANT") => grantee.roles.extend(names(statement, 1..to)),
-                None if statement.is(1, "ALL") => *grantee = Default::default(),
-                None => {
-                    let revoked = names(statement, 1..to);
-                    grantee.roles.retain(|role| !revoked.contains(role));
-                }
+            if let Some(on) = on {
+                grantee.changes.extend(parse_changes(statement, on, current));
+            } else if statement.starts("GRANT") {
+                // Without `ON`, the statement lists roles instead of privileges.
+                grantee.roles.extend(names(statement, 1..to));
+            } else if statement.is(1, "ALL") {
+                *grantee = Default::default();
+            } else {
+                let revoked = names(statement, 1..to);
+                grantee.roles.retain(|role| !revoked.contains(role));
             }
         }
     }

@@ -20,7 +20,7 @@ impl Row {
     }
 
     /// The privileges that have a column each, or a bit in MariaDB's JSON.
-    fn flagged(&self) -> Privileges {
+    fn flagged_privileges(&self) -> Privileges {
         let json = serde_json::from_str::<serde_json::Value>(self.get("Priv")).unwrap_or_default();
         let access = json["access"].as_u64().unwrap_or_default();
         let held = PRIVILEGES
@@ -42,7 +42,7 @@ impl Row {
             _ => (Object::Database, ""),
         };
 
-        let mut privileges = self.flagged();
+        let mut privileges = self.flagged_privileges();
         privileges.extend(listed.split(',').flat_map(|privilege| object.privileges(privilege)));
         Change { database: self.0.get("db").cloned(), object, privileges, is_granted: true }
     }
@@ -60,28 +60,33 @@ fn unquoted(token: &[u8], kind: Kind) -> String {
     let mut characters = inner.chars();
     while let Some(character) = characters.next() {
         let is_escape = character == '\\' || text.starts_with(character);
-        value.extend(if is_escape { characters.next() } else { Some(character) });
+        if !is_escape {
+            value.push(character);
+        } else if let Some(escaped) = characters.next() {
+            value.push(escaped);
+        }
     }
     value
 }
 
 /// The lists in a statement's outermost parentheses. Each item is its first token that is quoted, or else empty.
-fn lists(text: &[u8], syntax: Syntax) -> Vec<Vec<String>> {
+fn parse_lists(text: &[u8], syntax: Syntax) -> Vec<Vec<String>> {
     let mut lists = Vec::new();
     let mut items = Vec::new();
     let mut item = None;
     let mut depth = 0;
     for token in lexer::tokens(text, syntax) {
         let bytes = &text[token.range];
-        if depth == 1 && (bytes == b"," || bytes == b")") {
-            items.push(item.take().unwrap_or_default());
-        }
-
-        if depth == 1 && bytes == b")" {
-            lists.push(std::mem::take(&mut items));
-        }
-        if depth == 1 && item.is_none() && matches!(token.kind, Kind::String | Kind::QuotedName) {
-            item = Some(unquoted(bytes, token.kind));
+        if depth == 1 {
+            if bytes == b"," || bytes == b")" {
+                items.push(item.take().unwrap_or_default());
+            }
+            if bytes == b")" {
+                lists.push(std::mem::take(&mut items));
+            }
+            if item.is_none() && matches!(token.kind, Kind::String | Kind::QuotedName) {
+                item = Some(unquoted(bytes, token.kind));
+            }
         }
         depth += i32::from(bytes == b"(") - i32::from(bytes == b")");
     }
@@ -102,7 +107,7 @@ impl Grants {
             return;
         }
 
-        let mut lists = lists(text, syntax).into_iter();
+        let mut lists = parse_lists(text, syntax).into_iter();
         if statement.starts("CREATE TABLE") || statement.is_insert() && statement.is(at + 1, "(") {
             let columns = lists.next().unwrap_or_default();
             self.columns

@@ -129,9 +129,10 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline(always)]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        match layout.size() < LARGE_BYTES {
-            true => unsafe { MiMalloc.dealloc(block, layout) },
-            false => unsafe { System.dealloc(block, layout) },
+        if layout.size() < LARGE_BYTES {
+            unsafe { MiMalloc.dealloc(block, layout) }
+        } else {
+            unsafe { System.dealloc(block, layout) }
         }
     }
 }

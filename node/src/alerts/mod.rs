@@ -24,7 +24,7 @@ mod queue;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -134,8 +134,8 @@ impl Service for AlertDelivery {
                 _ = self.ticks.tick() => return,
                 Some(tried) = self.tries.join_next() => tried.expect("nothing panics while it sends"),
             };
-            self.memory.take_in(tried);
-            self.alerts.note_here(&self.memory.sent);
+            self.memory.record_attempt(tried);
+            self.alerts.record_locally(&self.memory.sent);
             self.alerts.report_undelivered(&self.memory);
         }
     }
@@ -145,7 +145,7 @@ impl Alerts {
     pub fn into_service(self) -> AlertDelivery {
         let memory = Memory {
             queues: BTreeMap::new(),
-            sent: self.noted_here(),
+            sent: self.read_local_record(),
             busy: BTreeSet::new(),
             refuses: BTreeMap::new(),
         };
@@ -163,12 +163,12 @@ impl Alerts {
 
         let is_current = self.contacts.own().current_ms_ago.is_some_and(|ms| ms <= CURRENT_MS_MAX);
         if is_current {
-            self.note_in_state(&state, memory).await;
+            self.record_in_state(&state, memory).await;
         }
         // The leader sends the alerts, so a follower can skip collecting the status of all nodes. And while the city shuts
         // down, its services stop on purpose.
         if is_current && !self.leads() || self.power.is_of_city() {
-            memory.rest();
+            memory.stand_by();
             return;
         }
 
@@ -242,7 +242,7 @@ impl Alerts {
 
     /// Records the sent notices in the replicated state. A concurrent change of the alert takes precedence,
     /// and is read at the next check.
-    async fn note_in_state(&self, state: &State, memory: &mut Memory) {
+    async fn record_in_state(&self, state: &State, memory: &mut Memory) {
         let before = memory.sent.len();
         for (known, alert) in state.each::<Alert>() {
             let told = memory.told(known.id, alert);
@@ -259,30 +259,20 @@ impl Alerts {
         }
 
         if memory.sent.len() != before {
-            self.note_here(&memory.sent);
+            self.record_locally(&memory.sent);
         }
     }
 
     /// Records sent notices in a local file, so that none is repeated if this node restarts before a quorum
     /// can record them in the state.
-    fn note_here(&self, sent: &BTreeMap<ResourceId, Changes>) {
+    fn record_locally(&self, sent: &BTreeMap<ResourceId, Changes>) {
         let path = self.data_dir.join(FILE);
-        let noted = match sent.is_empty() {
-            true => std::fs::remove_file(&path).or_else(|error| match error.kind() {
-                std::io::ErrorKind::NotFound => Ok(()),
-                _ => Err(error.into()),
-            }),
-            false => codec::encode(FILE_VERSION, sent)
-                .map_err(anyhow::Error::from)
-                .and_then(|bytes| write_file(&path, &bytes)),
-        };
-
-        if let Err(error) = noted {
+        if let Err(error) = store_sent(&path, sent) {
             tracing::warn!(%error, "what was told may be told again after a restart");
         }
     }
 
-    fn noted_here(&self) -> BTreeMap<ResourceId, Changes> {
+    fn read_local_record(&self) -> BTreeMap<ResourceId, Changes> {
         let bytes = std::fs::read(self.data_dir.join(FILE)).unwrap_or_default();
         codec::decode(FILE_VERSION, &bytes, FILE_BYTES_MAX).unwrap_or_default()
     }
@@ -305,6 +295,18 @@ impl Alerts {
     }
 }
 
+/// Writes the file of sent notices, or removes it if there are none.
+fn store_sent(path: &Path, sent: &BTreeMap<ResourceId, Changes>) -> anyhow::Result<()> {
+    if !sent.is_empty() {
+        return write_file(path, &codec::encode(FILE_VERSION, sent)?);
+    }
+
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
 async fn send_all(post: Post, alert: ResourceId, to: Recipient, notices: Vec<(Notice, Changes)>) -> Tried {
     let mut tried = Tried { alert, sent: Changes::new(), failure: None };
     for (notice, changes) in notices {
@@ -321,7 +323,7 @@ async fn send_all(post: Post, alert: ResourceId, to: Recipient, notices: Vec<(No
 
 impl Memory {
     /// Called when another node takes over sending alerts.
-    fn rest(&mut self) {
+    fn stand_by(&mut self) {
         self.queues.clear();
         self.refuses.clear();
     }
@@ -335,7 +337,7 @@ impl Memory {
         told
     }
 
-    fn take_in(&mut self, tried: Tried) {
+    fn record_attempt(&mut self, tried: Tried) {
         let Tried { alert, sent, failure } = tried;
         self.busy.remove(&alert);
 
@@ -358,9 +360,9 @@ impl Memory {
     }
 
     fn keep_only(&mut self, addresses: &[Address]) {
-        let is_there = |id: &ResourceId| addresses.iter().any(|address| address.id == *id);
-        self.sent.retain(|id, _| is_there(id));
-        self.queues.retain(|id, _| is_there(id));
-        self.refuses.retain(|id, _| is_there(id));
+        let exists = |id: &ResourceId| addresses.iter().any(|address| address.id == *id);
+        self.sent.retain(|id, _| exists(id));
+        self.queues.retain(|id, _| exists(id));
+        self.refuses.retain(|id, _| exists(id));
     }
 }

@@ -121,10 +121,10 @@ impl Post {
         };
         why.truncate(COMPLAINT_BYTES_MAX);
 
-        match status.success() {
-            true => Ok(()),
-            false => Err(format!("{program} failed ({status}): {}", String::from_utf8_lossy(&why).trim())),
+        if !status.success() {
+            return Err(format!("{program} failed ({status}): {}", String::from_utf8_lossy(&why).trim()));
         }
+        Ok(())
     }
 }
 

@@ -81,7 +81,7 @@ pub fn check(
         walk.check.files += 1;
         walk.check_beginning(contents.beginning, file::first_index(&path).unwrap_or_default());
         walk.bytes += contents.torn_at.unwrap_or(contents.bytes);
-        walk.follow(contents, visit);
+        walk.check_entries(contents, visit);
     }
 
     walk.check_cut(now);
@@ -91,24 +91,25 @@ pub fn check(
 impl Walk<'_> {
     fn check_beginning(&mut self, beginning: Option<Beginning>, first: u64) {
         let Some(beginning) = beginning else {
-            self.fault(Some(first), "the beginning of its file was changed");
+            self.add_fault(Some(first), "the beginning of its file was changed");
             self.head = None;
             return;
         };
 
         let is_oldest = self.check.files == 1;
-        match self.head {
-            Some(head) if head != beginning.head && is_oldest => {
-                self.cut = Some(Cut { first, file: self.file.clone(), follows: beginning.follows });
-            }
-            Some(head) if head != beginning.head && !beginning.follows => {
+        let breaks_chain = self.head.is_some_and(|head| head != beginning.head);
+        if breaks_chain {
+            let file = self.file.clone();
+            if is_oldest {
+                self.cut = Some(Cut { first, file, follows: beginning.follows });
+            } else if beginning.follows {
+                self.add_fault(
+                    None,
+                    &format!("what came before entry {first}, where {file} begins, is gone"),
+                );
+            } else {
                 self.check.missing.push((self.last, first));
             }
-            Some(head) if head != beginning.head => {
-                let file = self.file.clone();
-                self.fault(None, &format!("what came before entry {first}, where {file} begins, is gone"));
-            }
-            Some(_) | None => {}
         }
 
         self.head = Some(beginning.head);
@@ -133,22 +134,22 @@ impl Walk<'_> {
         }
     }
 
-    fn follow(&mut self, contents: Contents, visit: &mut dyn FnMut(&Record)) {
+    fn check_entries(&mut self, contents: Contents, visit: &mut dyn FnMut(&Record)) {
         let mut pieces = contents.pieces.into_iter().peekable();
         while let Some(piece) = pieces.next() {
             match piece {
                 Piece::Record(record) => {
-                    self.link(&record);
+                    self.check_record(&record);
                     if record.index <= self.state.index {
                         visit(&record);
                     }
                 }
                 Piece::Damaged { index, why } => {
-                    let behind = match pieces.peek() {
+                    let next_index = match pieces.peek() {
                         Some(Piece::Record(next)) => next.index,
                         Some(Piece::Damaged { .. }) | None => self.state.index.saturating_add(1),
                     };
-                    self.fault(self.between(index, behind), &why);
+                    self.add_fault(self.index_of_damaged(index, next_index), &why);
                     self.head = None;
                 }
             }
@@ -157,19 +158,19 @@ impl Walk<'_> {
 
     /// Determines the index of a damaged entry that precedes an intact one. The stored index cannot be
     /// trusted, because it may be what was altered.
-    fn between(&self, index: Option<u64>, behind: u64) -> Option<u64> {
+    fn index_of_damaged(&self, index: Option<u64>, next_index: u64) -> Option<u64> {
         let only = self.last + 1;
-        let is_possible = |index: &u64| (only..behind).contains(index);
-        if only + 1 == behind { Some(only) } else { index.filter(is_possible) }
+        let is_possible = |index: &u64| (only..next_index).contains(index);
+        if only + 1 == next_index { Some(only) } else { index.filter(is_possible) }
     }
 
-    fn link(&mut self, record: &Record) {
+    fn check_record(&mut self, record: &Record) {
         let Record { index, proposal, note, covers_notes, head } = record;
         let linked = self
             .head
             .map(|head| Chain { head, covers_notes: *covers_notes }.head_after(*index, proposal, note));
         if linked.is_some_and(|linked| linked != *head) || (self.covers_notes && !covers_notes) {
-            self.fault(Some(*index), "it does not follow from the entries before it");
+            self.add_fault(Some(*index), "it does not follow from the entries before it");
         }
         self.last = *index;
         self.head = Some(*head);
@@ -192,14 +193,14 @@ impl Walk<'_> {
                 self.check.missing.push((last, self.state.index + 1));
             } else {
                 self.last = last;
-                self.fault(None, "the city has applied other or further entries than are here");
+                self.add_fault(None, "the city has applied other or further entries than are here");
             }
         }
 
         self.check
     }
 
-    fn fault(&mut self, entry: Option<u64>, why: &str) {
+    fn add_fault(&mut self, entry: Option<u64>, why: &str) {
         if self.check.changed.len() < FAULTS_MAX {
             let file = Some(self.file.clone()).filter(|file| !file.is_empty());
             let after = self.last;

@@ -141,14 +141,20 @@ pub fn beginning(path: &Path) -> io::Result<Option<Beginning>> {
 /// The time of a file's first entry, without reading the others.
 pub fn first_time(path: &Path) -> Option<Timestamp> {
     let mut file = fs::File::open(path).ok()?;
-    let mut next_payload = || {
-        let mut header = [0; codec::HEADER_BYTES];
-        file.read_exact(&mut header).ok()?;
-        let mut payload = vec![0; codec::Header::parse(&header, FRAME_BYTES_MAX).ok()?.length];
-        file.read_exact(&mut payload).ok().map(|()| payload)
-    };
-    let _beginning = next_payload()?;
-    codec::from_payload::<Record>(&next_payload()?).ok()?.time()
+    let _beginning = read_payload(&mut file)?;
+    let first = read_payload(&mut file)?;
+    codec::from_payload::<Record>(&first).ok()?.time()
+}
+
+/// Reads the payload of the next frame, without verifying its checksum.
+fn read_payload(file: &mut fs::File) -> Option<Vec<u8>> {
+    let mut header = [0; codec::HEADER_BYTES];
+    file.read_exact(&mut header).ok()?;
+    let header = codec::Header::parse(&header, FRAME_BYTES_MAX).ok()?;
+
+    let mut payload = vec![0; header.length];
+    file.read_exact(&mut payload).ok()?;
+    Some(payload)
 }
 
 pub fn read(path: &Path) -> io::Result<Contents> {
@@ -163,7 +169,7 @@ pub fn read(path: &Path) -> io::Result<Contents> {
     let mut rest = &bytes[..];
     let mut is_first = true;
     while !rest.is_empty() {
-        let (piece, after) = match codec::unframe(rest, FRAME_BYTES_MAX) {
+        let (payload, after) = match codec::unframe(rest, FRAME_BYTES_MAX) {
             Ok((VERSION, payload, after)) => (Ok(payload), Some(after)),
             Ok((_, _, after)) => (Err("it is of another version".to_owned()), Some(after)),
             Err(error) => {
@@ -177,13 +183,14 @@ pub fn read(path: &Path) -> io::Result<Contents> {
         };
 
         if is_first {
-            contents.beginning = piece.ok().and_then(|payload| codec::from_payload(payload).ok());
+            contents.beginning = payload.ok().and_then(|payload| codec::from_payload(payload).ok());
         } else {
-            contents.pieces.push(match piece.map(codec::from_payload::<Record>) {
+            let piece = match payload.map(codec::from_payload::<Record>) {
                 Ok(Ok(record)) => Piece::Record(record),
                 Ok(Err(error)) => Piece::Damaged { index: index_of(rest), why: error.to_string() },
                 Err(why) => Piece::Damaged { index: index_of(rest), why },
-            });
+            };
+            contents.pieces.push(piece);
         }
 
         is_first = false;

@@ -164,11 +164,10 @@ pub fn keep_page(dir: &Path, page: &Page) -> io::Result<()> {
     let Some(first) = page.records.first() else { return Ok(()) };
     writer::has_room(dir)?;
 
-    let begins = file::encode(&Beginning { head: page.head, follows: false });
-    let bytes = page.records.iter().fold(begins, |mut bytes, record| {
+    let mut bytes = file::encode(&Beginning { head: page.head, follows: false });
+    for record in &page.records {
         bytes.extend(file::encode(record));
-        bytes
-    });
+    }
     file::place(&dir.join("fetched.part"), &file::free_name(dir, first.index), &bytes)
 }
 
@@ -216,22 +215,28 @@ async fn fetch_all(
         let dir = archive.dir.clone();
         let mut known = std::mem::take(joined);
         let looked = tokio::task::spawn_blocking(move || (newest_gap(&dir, &mut known), known)).await;
-        let gap;
-        (gap, *joined) = looked.map_err(io::Error::other)?;
+        let (gap, known) = looked.map_err(io::Error::other)?;
+        *joined = known;
 
         let Some(gap) = gap? else { return Ok(true) };
         let Some(page) = ask_others(proposer, &gap).await else { return Ok(false) };
 
         let dir = archive.dir.clone();
-        let has_place = tokio::task::spawn_blocking(move || {
-            let has_place = writer::has_place(&dir)?;
-            if has_place { keep_page(&dir, &page).map(|()| true) } else { Ok(false) }
-        });
-
-        if !has_place.await.map_err(io::Error::other)?? {
+        let keeping = tokio::task::spawn_blocking(move || keep_if_it_fits(&dir, &page));
+        let is_kept = keeping.await.map_err(io::Error::other)??;
+        if !is_kept {
             return Ok(false);
         }
     }
+}
+
+/// Stores a page if there is space for older entries. Returns whether there was.
+fn keep_if_it_fits(dir: &Path, page: &Page) -> io::Result<bool> {
+    if !writer::has_place(dir)? {
+        return Ok(false);
+    }
+    keep_page(dir, page)?;
+    Ok(true)
 }
 
 async fn ask_others(proposer: &Proposer, gap: &Gap) -> Option<Page> {

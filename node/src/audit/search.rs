@@ -36,7 +36,7 @@ pub fn search(dir: &Path, search: &AuditSearch) -> io::Result<AuditFound> {
         needed = contents.beginning.filter(|beginning| !beginning.follows).map(|beginning| beginning.head);
 
         for piece in contents.pieces.into_iter().rev() {
-            let entry = if let Piece::Record(record) = &piece { entry(record) } else { None };
+            let entry = if let Piece::Record(record) = &piece { decode_entry(record) } else { None };
             let Some(entry) = entry else {
                 found.is_incomplete = true;
                 continue;
@@ -66,7 +66,7 @@ pub fn search(dir: &Path, search: &AuditSearch) -> io::Result<AuditFound> {
     Ok(found)
 }
 
-fn entry(record: &Record) -> Option<AuditEntry> {
+fn decode_entry(record: &Record) -> Option<AuditEntry> {
     let proposal = codec::from_payload(&record.proposal).ok()?;
     let note = codec::from_payload(&record.note).ok()?;
     Some(AuditEntry { index: record.index, proposal, note, hash: record.head })
@@ -77,9 +77,9 @@ pub struct Newest<'a> {
     search: &'a AuditSearch,
     entries: VecDeque<AuditEntry>,
     more: bool,
-    /// Index of the last entry that is too old for the search. The next field is the index of the last entry
-    /// that cannot be decoded.
+    /// Index of the last entry that is too old for the search.
     too_old: u64,
+    /// Index of the last entry that cannot be decoded.
     unreadable: u64,
 }
 
@@ -93,17 +93,17 @@ impl<'a> Newest<'a> {
             return;
         }
 
-        match entry(record) {
-            None => self.unreadable = record.index,
-            Some(entry) if entry.proposal.time.plus_ms(CLOCKS_MS) < self.search.since => {
-                self.too_old = entry.index
-            }
-            Some(entry) if entry.proposal.time >= self.search.since && (self.search.is_wanted)(&entry) => {
-                self.entries.push_front(entry);
-                self.more |= self.entries.len() > self.search.most;
-                self.entries.truncate(self.search.most);
-            }
-            Some(_) => {}
+        let Some(entry) = decode_entry(record) else {
+            self.unreadable = record.index;
+            return;
+        };
+
+        if entry.proposal.time.plus_ms(CLOCKS_MS) < self.search.since {
+            self.too_old = entry.index;
+        } else if entry.proposal.time >= self.search.since && (self.search.is_wanted)(&entry) {
+            self.entries.push_front(entry);
+            self.more |= self.entries.len() > self.search.most;
+            self.entries.truncate(self.search.most);
         }
     }
 

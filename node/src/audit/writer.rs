@@ -75,17 +75,21 @@ impl Writer {
 
             let is_good = |piece: &Piece| matches!(piece, Piece::Record(_));
             let is_whole = contents.beginning.is_some() && contents.pieces.iter().all(is_good);
-            match (contents.pieces.iter().rev().find(|piece| is_good(piece)), contents.beginning) {
-                (Some(Piece::Record(last)), _) => end = End { index: last.index, head: Some(last.head) },
-                (_, Some(beginning)) if contents.pieces.is_empty() => {
-                    let first = file::first_index(&path).unwrap_or_default();
-                    end = End { index: first.saturating_sub(1), head: Some(beginning.head) };
-                }
-                (_, None) if contents.torn_at == Some(0) => {
+            let last_good = contents.pieces.iter().rev().find(|piece| is_good(piece));
+            if let Some(Piece::Record(last)) = last_good {
+                end = End { index: last.index, head: Some(last.head) };
+            } else if let Some(beginning) = contents.beginning
+                && contents.pieces.is_empty()
+            {
+                let first = file::first_index(&path).unwrap_or_default();
+                end = End { index: first.saturating_sub(1), head: Some(beginning.head) };
+            } else {
+                // This file does not say where the log ends, so an older one has to.
+                let is_empty = contents.beginning.is_none() && contents.torn_at == Some(0);
+                if is_empty {
                     fs::remove_file(&path)?;
-                    continue;
                 }
-                _ => continue,
+                continue;
             }
 
             let bytes = contents.torn_at.unwrap_or(contents.bytes);
@@ -115,7 +119,9 @@ impl Writer {
                 thread::sleep(BATCH_WAIT);
             }
             self.carry_out(first);
-            orders.try_iter().for_each(|order| self.carry_out(order));
+            for order in orders.try_iter() {
+                self.carry_out(order);
+            }
             self.write();
         }
     }
@@ -138,7 +144,8 @@ impl Writer {
         }
     }
 
-    fn queue_entry(&mut self, Encoded { index, before, head, frame, starts_file }: Encoded) {
+    fn queue_entry(&mut self, entry: Encoded) {
+        let Encoded { index, before, head, frame, starts_file } = entry;
         let follows = self.end.head == Some(before);
         let is_full = |open: &Open| {
             let is_old = open.since.elapsed().is_ok_and(|age| age > FILE_AGE_MAX);
@@ -232,16 +239,17 @@ impl Writer {
 
 /// Whether there is space for older entries fetched from other nodes. New entries have priority.
 pub fn has_place(dir: &Path) -> io::Result<bool> {
-    let bytes = file::all(dir)?.into_iter().map(|path| fs::metadata(path).map(|found| found.len()));
+    let bytes = file::all(dir)?.into_iter().map(|path| fs::metadata(path).map(|metadata| metadata.len()));
     Ok(bytes.sum::<io::Result<u64>>()? < ALL_BYTES_MAX / 2)
 }
 
 pub fn has_room(dir: &Path) -> io::Result<()> {
-    let found = rustix::fs::statvfs(dir)?;
-    match found.f_bavail.saturating_mul(found.f_frsize) >= FREE_MIN {
-        true => Ok(()),
-        false => Err(io::Error::new(io::ErrorKind::StorageFull, "less than 256 MiB of the disk are free")),
+    let disk = rustix::fs::statvfs(dir)?;
+    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+    if free_bytes < FREE_MIN {
+        return Err(io::Error::new(io::ErrorKind::StorageFull, "less than 256 MiB of the disk are free"));
     }
+    Ok(())
 }
 
 /// Removes the oldest files while the total size exceeds the limit.
@@ -249,16 +257,18 @@ fn make_room(dir: &Path) -> io::Result<()> {
     let mut files = Vec::new();
     for path in file::all(dir)? {
         // The file may just have expired.
-        files.extend(fs::metadata(&path).ok().map(|found| (path, found.len())));
+        if let Ok(metadata) = fs::metadata(&path) {
+            files.push((path, metadata.len()));
+        }
     }
 
-    let mut all: u64 = files.iter().map(|(_, bytes)| bytes).sum();
+    let mut total_bytes: u64 = files.iter().map(|(_, bytes)| bytes).sum();
     for (path, bytes) in files {
-        if all + FILE_BYTES <= ALL_BYTES_MAX {
+        if total_bytes + FILE_BYTES <= ALL_BYTES_MAX {
             break;
         }
         fs::remove_file(path)?;
-        all -= bytes;
+        total_bytes -= bytes;
     }
 
     Ok(())
@@ -269,15 +279,18 @@ pub fn remove_expired(dir: &Path, now: Timestamp) -> io::Result<()> {
     let files = file::all(dir)?;
     let mut expired = 0;
     for (at, path) in files.iter().enumerate().skip(1) {
-        match file::read(path)?.pieces.first() {
-            None => {}
-            Some(Piece::Record(first))
-                if first.time().is_some_and(|time| now.since_ms(time) > RETENTION_MS) =>
-            {
-                expired = at
-            }
-            Some(_) => break,
+        let contents = file::read(path)?;
+        let first_time = match contents.pieces.first() {
+            None => continue,
+            Some(Piece::Record(first)) => first.time(),
+            Some(Piece::Damaged { .. }) => None,
+        };
+
+        let is_old = first_time.is_some_and(|time| now.since_ms(time) > RETENTION_MS);
+        if !is_old {
+            break;
         }
+        expired = at;
     }
 
     files[..expired].iter().try_for_each(fs::remove_file)

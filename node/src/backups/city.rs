@@ -43,7 +43,8 @@ impl Saver<'_> {
         let open = self.job.open().await?;
         let mut contents = Contents::default();
         let entry = self.store_with_images(&open, &self.job.backups.state(), &mut contents).await?;
-        self.finish(entry, contents.omission.map_or(Ok(()), Err)).await
+        let completeness = contents.omission.map_or(Ok(()), Err);
+        self.finish(entry, completeness).await
     }
 
     /// Backs up the city itself. This is the last item of a backup run, so it succeeds only once the run's
@@ -62,7 +63,8 @@ impl Saver<'_> {
         let mut contents = spawn_blocking(move || city_contents(&node, &saved, &key)).await??;
         let entry = self.store_with_images(&open, &state, &mut contents).await?;
         let locked = self.job.lock_objects().await;
-        self.finish(entry, contents.omission.map_or(locked, Err)).await
+        let completeness = contents.omission.map_or(locked, Err);
+        self.finish(entry, completeness).await
     }
 
     async fn store_with_images(
@@ -146,7 +148,10 @@ fn city_contents(backups: &Backups, state: &State, key: &RepositoryKey) -> Resul
     let mut file = Vec::new();
     crate::consensus::backup::write(&saved, &mut file)?;
 
-    let files = vec![(STATE, Bytes::from(file)), (PASSWORDS, Bytes::from(passwords(backups, &saved, key)?))];
+    let files = vec![
+        (STATE, Bytes::from(file)),
+        (PASSWORDS, Bytes::from(serialize_passwords(backups, &saved, key)?)),
+    ];
     let withheld_through = state.audit_withheld_through(&key.target, now);
     let archive = backups.audit.as_ref().context("this server could not open it");
     let audit = archive.and_then(|archive| Ok(archive.files_to_back_up(me, state, withheld_through)?));
@@ -159,7 +164,7 @@ fn city_contents(backups: &Backups, state: &State, key: &RepositoryKey) -> Resul
 
 /// Serialises the repository passwords of all projects that have a repository in the target, including
 /// deleted projects.
-fn passwords(backups: &Backups, saved: &State, key: &RepositoryKey) -> Result<Vec<u8>> {
+fn serialize_passwords(backups: &Backups, saved: &State, key: &RepositoryKey) -> Result<Vec<u8>> {
     let mut names = saved.deleted_projects_with_backups();
     names.extend(saved.tenancy.projects.values().map(|project| (project.id, project.name.clone())));
     let target = saved.backups.targets.get(&key.target).context("the target was removed")?;

@@ -43,18 +43,18 @@ impl Saver<'_> {
 
         let known = spec(&before, id)?;
         let mut listing = driver.list_archive(name, known).await?;
-        let completeness = match self.ticket {
-            Some(_) => listing.await_moment(known, now).await.map_err(anyhow::Error::from),
-            None if listing.until(known).is_some_and(|until| now.since_ms(until) <= ARCHIVE_LAG_MS_MAX) => {
-                Ok(())
-            }
-            None => Err(anyhow!("its log is not being archived. See why: scpctl db show {id}")),
+        let completeness = if self.ticket.is_some() {
+            listing.await_moment(known, now).await.map_err(anyhow::Error::from)
+        } else if listing.until(known).is_some_and(|until| now.since_ms(until) <= ARCHIVE_LAG_MS_MAX) {
+            Ok(())
+        } else {
+            Err(anyhow!("its log is not being archived. See why: scpctl db show {id}"))
         };
 
         backups.proposer.raft.linearizable().await?;
         let archive = Archive { id, listing: Arc::new(listing), state: backups.state() };
         let known = spec(&archive.state, id)?;
-        let sent = self.sent(&archive.state);
+        let sent = self.newest_sent_chain(&archive.state);
 
         // A due backup (one with a ticket) needs its own restic snapshot, even if log shipping has just sent
         // everything. Force one by treating the last millisecond as unsent.
@@ -86,7 +86,7 @@ impl Saver<'_> {
     }
 
     /// The newest chain (a full backup with its subsequent log) that the target already has.
-    fn sent(&self, state: &State) -> Option<ChainRange> {
+    fn newest_sent_chain(&self, state: &State) -> Option<ChainRange> {
         let ranges = self.earlier(state).into_iter().filter_map(|entry| {
             let SavedChain { started_at, from, position } = entry.backup.chain.clone()?;
             Some(ChainRange { started_at, from, until: entry.backup.at, position })

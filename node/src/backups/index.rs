@@ -73,6 +73,7 @@ impl Job {
             !known.knows(&snapshot.id) && !known.is_broken(&snapshot.id) && is_own(&state, snapshot)
         });
         let unknown = Box::pin(self.trusted(open, unknown)).await?;
+
         if !gone.is_empty() {
             // Verify the target's identity before reporting snapshots as gone: another backup disk of this
             // city may have been mounted at the same path since the last probe.
@@ -98,12 +99,9 @@ impl Job {
     /// suspended, because no repair could follow, and another city may be pruning the repository.
     fn looks_for_damage(&self) -> bool {
         let state = self.backups.state();
+        let repository = state.backups.repositories.get(&self.key);
         state.deletion_hold(&self.key.target).is_none()
-            && state
-                .backups
-                .repositories
-                .get(&self.key)
-                .is_some_and(|repository| repository.status.damage.is_none())
+            && repository.is_some_and(|repository| repository.status.damage.is_none())
     }
 
     /// Adds unknown snapshots to the catalog, and forgets those that are definitely unfinished. Returns those
@@ -115,6 +113,7 @@ impl Job {
         let mut skipped: Vec<Snapshot> =
             unknown.iter().filter(|snapshot| broken.contains(&snapshot.id)).cloned().collect();
         unknown.retain(|snapshot| !broken.contains(&snapshot.id));
+
         let reader = connection.run(repository.reader()).await?;
         let mut entries = Vec::new();
         let mut incomplete = Vec::new();
@@ -126,7 +125,10 @@ impl Job {
                 BackupDescription { at: snapshot.time, data_bytes: 0, ..newest.clone() }
             } else {
                 match connection.run(reader.is_complete(snapshot.id)).await {
-                    Ok(true) => About::of(connection.run(reader.open(snapshot.id)).await?.manifest())?.backup,
+                    Ok(true) => {
+                        let opened = connection.run(reader.open(snapshot.id)).await?;
+                        About::of(opened.manifest())?.backup
+                    }
                     Ok(false) => {
                         incomplete.push(snapshot.id);
                         continue;

@@ -39,25 +39,20 @@ impl Job {
     }
 
     async fn report_task(&self, task: RepositoryTask, error: Option<anyhow::Error>) -> Result<()> {
-        match error {
+        let failure = match error {
             // This node has lost its permission to run the job. Record no failure, so that the task stays due
             // for a node that can reach the target.
-            Some(error) if !self.is_permitted() => Err(error),
-            error => {
-                let failure = error.map(|error| self.explain(self.key.owner(), &error));
-                self.report(RepositoryReport::Maintained { task, failure }).await
-            }
-        }
+            Some(error) if !self.is_permitted() => return Err(error),
+            Some(error) => Some(self.explain(self.key.owner(), &error)),
+            None => None,
+        };
+        self.report(RepositoryReport::Maintained { task, failure }).await
     }
 
     fn status(&self) -> RepositoryStatus {
-        self.backups
-            .state()
-            .backups
-            .repositories
-            .get(&self.key)
-            .map(|repository| repository.status.clone())
-            .unwrap_or_default()
+        let state = self.backups.state();
+        let repository = state.backups.repositories.get(&self.key);
+        repository.map(|repository| repository.status.clone()).unwrap_or_default()
     }
 
     pub(super) async fn expire(&self) -> Result<()> {
@@ -69,10 +64,10 @@ impl Job {
     }
 
     pub(super) async fn forget(&self) -> Result<()> {
-        let all = self.open_all().await?;
+        let repositories = self.open_all().await?;
         let expired = self.backups.state().snapshots_to_forget(&self.key);
         for batch in expired.chunks(IDS_MAX) {
-            for OpenRepository { connection, repository, .. } in &all {
+            for OpenRepository { connection, repository, .. } in &repositories {
                 match connection.run(repository.forget(batch)).await {
                     // If the repository is missing, its snapshots are gone too. But first rule out that the whole
                     // target is missing, as with an unmounted disk.

@@ -82,10 +82,9 @@ impl TargetHandle {
     }
 
     pub(super) fn is_for(&self, target: &BackupTarget) -> bool {
-        let own = &self.access;
-        let other = &target.access;
-        (&own.identity, &own.location, &own.credentials)
-            == (&other.identity, &other.location, &other.credentials)
+        self.access.identity == target.access.identity
+            && self.access.location == target.access.location
+            && self.access.credentials == target.access.credentials
     }
 
     /// Whether [`Self::directory`] receives the target's new backups.
@@ -149,8 +148,8 @@ impl TargetHandle {
         // Report the fault if its kind has changed. Compare its text only for a new probe result: the state
         // truncates long texts, so they would differ, and be reported, at every call.
         let stored_kind = stored.map(|fault| fault.map(|fault| fault.kind));
-        let has_kind = stored_kind == Some(probed.fault.as_ref().map(|fault| fault.kind));
-        if !has_kind || (is_new && stored != Some(probed.fault.as_ref())) {
+        let is_same_kind = stored_kind == Some(probed.fault.as_ref().map(|fault| fault.kind));
+        if !is_same_kind || (is_new && stored != Some(probed.fault.as_ref())) {
             self.report(TargetReport::Reach(probed.fault.clone())).await?;
         }
 

@@ -81,11 +81,10 @@ impl Job {
         let directory = self.target.directory;
         let is_initialized = self.key.project.is_none() && directory.is_none();
         let repository = state.backups.repositories.get(&self.key);
-        if !is_initialized
-            && repository.is_some_and(|repository| {
-                !repository.has_backups_in(directory) && repository.status.worker.is_some()
-            })
-        {
+        let may_be_initializing = repository.is_some_and(|repository| {
+            !repository.has_backups_in(directory) && repository.status.worker.is_some()
+        });
+        if !is_initialized && may_be_initializing {
             sleep(LEASE + LEASE_MARGIN).await;
         }
 
@@ -166,8 +165,10 @@ impl Saver<'_> {
         let start = about.backup.chain.as_ref().map(|chain| chain.started_at);
         let earlier =
             self.earlier(&state).into_iter().filter(|entry| entry.directory == self.job.target.directory);
-        let parent =
-            earlier.max_by_key(|entry| entry.backup.chain.as_ref().map(|chain| chain.started_at) == start);
+        let has_same_start =
+            |entry: &CatalogEntry| entry.backup.chain.as_ref().map(|chain| chain.started_at) == start;
+        // Of equally good entries, `max_by_key` returns the last, which is the newest.
+        let parent = earlier.max_by_key(|entry| has_same_start(entry));
         let rereads = self.ticket.is_some_and(|ticket| ticket.rereads);
         if rereads { None } else { parent.map(|entry| entry.snapshot) }
     }

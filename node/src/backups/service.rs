@@ -113,12 +113,15 @@ impl BackupService {
                 && worker.target.has_current_key(state)
                 && targets.get(name).is_some_and(|target| worker.target.is_for(target))
         });
-        self.workers.values_mut().for_each(|worker| worker.reap(state, now));
+        for worker in self.workers.values_mut() {
+            worker.reap(state, now);
+        }
 
         if is_caught_up(&self.fresh) {
             for (name, target) in targets {
                 let new = || Worker::new(&self.backups, state, name, target);
-                self.workers.entry(name.clone()).or_insert_with(new).plan(state, target, now);
+                let worker = self.workers.entry(name.clone()).or_insert_with(new);
+                worker.plan(state, target, now);
             }
         }
 
@@ -142,7 +145,9 @@ impl Service for BackupService {
         if self.tables != state.backups {
             self.remove_caches(&state).await;
             self.tables = state.backups.clone();
-            self.workers.values_mut().for_each(|worker| worker.planned = None);
+            for worker in self.workers.values_mut() {
+                worker.planned = None;
+            }
         }
 
         self.supervise(&state)
@@ -242,12 +247,16 @@ impl Worker {
         self.planned = Some(Instant::now());
         if self.trigger != trigger(target) {
             self.trigger = trigger(target);
-            self.records.values_mut().for_each(|record| record.started = None);
+            for record in self.records.values_mut() {
+                record.started = None;
+            }
         }
 
         let mut due = self.due(state, now);
         for (id, record) in &mut self.records {
-            record.failure.take_if(|_| !due.contains(id) && !self.running.contains_key(id));
+            if record.failure.is_some() && !due.contains(id) && !self.running.contains_key(id) {
+                record.failure = None;
+            }
         }
         due.retain(|id| !self.is_paused(*id, state));
         due.sort_by_key(|id| {

@@ -72,12 +72,14 @@ impl Backups {
 
     fn outcome_of(&self, test: &TargetTest) -> Shared<BoxFuture<'static, Outcome>> {
         let mut tests = lock(&self.tests.0);
-        tests.retain(|test| test.at.elapsed() < RESULT_RETAINED);
+        tests.retain(|started| started.at.elapsed() < RESULT_RETAINED);
 
-        let key = (test.id, test.step, &test.location);
-        if let Some(known) =
-            tests.iter().find(|test| (test.test.id, test.test.step, &test.test.location) == key)
-        {
+        let is_same = |started: &&StartedTest| {
+            started.test.id == test.id
+                && started.test.step == test.step
+                && started.test.location == test.location
+        };
+        if let Some(known) = tests.iter().find(is_same) {
             return known.outcome.clone();
         }
 

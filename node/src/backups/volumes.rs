@@ -65,7 +65,7 @@ impl Saver<'_> {
         let Capture { state, at, consistency, volumes } = capture_with_retries(backups, self.item).await?;
 
         let firmware = match self.item {
-            Subject::Vm(vm) => firmware(backups, vm).await?,
+            Subject::Vm(vm) => read_firmware(backups, vm).await?,
             _ => FirmwareFiles::new(),
         };
         let mut about = self.about(&state, at)?;
@@ -111,7 +111,7 @@ pub(crate) async fn map_of(
     Ok(volume_map(&segments.with_context(|| format!("volume {id} cannot be read"))?))
 }
 
-async fn firmware(backups: &Backups, vm: VmId) -> Result<FirmwareFiles> {
+async fn read_firmware(backups: &Backups, vm: VmId) -> Result<FirmwareFiles> {
     if backups.state().compute.vms.get(&vm).is_some_and(|vm| vm.control.stores != FirmwareStores::default()) {
         sleep(FIRMWARE_DELAY).await;
     }
@@ -153,12 +153,8 @@ fn written_volumes(state: &State, item: Subject) -> Result<Vec<ResourceId>> {
     };
 
     for id in &ids {
-        if state
-            .storage
-            .volumes
-            .get(id)
-            .is_some_and(|volume| volume.is_lost() || volume.fill.is_some() || volume.reverting.is_some())
-        {
+        let Some(volume) = state.storage.volumes.get(id) else { continue };
+        if volume.is_lost() || volume.fill.is_some() || volume.reverting.is_some() {
             bail!("a volume is lost or is being restored. See it: scpctl volume show {id}");
         }
     }

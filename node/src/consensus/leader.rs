@@ -103,11 +103,12 @@ impl Leader {
             applied.mark_unchanged();
 
             let before = self.proposer.published.state();
-            let proposed = self.round(leader_since).await;
+            let effective_commands = self.round(leader_since).await;
             let wait = async {
                 // Wait only if the scheduler changed nothing; otherwise run it again immediately.
-                if proposed == 0 {
-                    let _ = tokio::time::timeout(ROUND, self.machines_change(&before, &mut applied)).await;
+                if effective_commands == 0 {
+                    let _ =
+                        tokio::time::timeout(ROUND, self.await_relevant_change(&before, &mut applied)).await;
                 }
                 tokio::time::sleep_until(next).await;
             };
@@ -124,7 +125,7 @@ impl Leader {
     }
 
     /// Waits until a change is applied that matters to the scheduler.
-    async fn machines_change(&self, before: &State, applied: &mut watch::Receiver<u64>) {
+    async fn await_relevant_change(&self, before: &State, applied: &mut watch::Receiver<u64>) {
         while applied.changed().await.is_ok() && self.proposer.published.state().has_machines_of(before) {}
     }
 
@@ -134,11 +135,12 @@ impl Leader {
         let contact = self.contact.borrow();
         let down =
             state.nodes.values().filter(|node| !node.is_up() && state.vms_on(node.id).next().is_some());
-        let holds: Vec<_> = down
-            .filter_map(|node| {
-                Some((node.id, contact.missing_hold(node, self.observer.last_heard(node.id), now)?))
-            })
-            .collect();
+        let mut holds = Vec::new();
+        for node in down {
+            if let Some(hold) = contact.missing_hold(node, self.observer.last_heard(node.id), now) {
+                holds.push((node.id, hold));
+            }
+        }
 
         let mut commands = Vec::new();
         for (node, hold) in holds {
@@ -209,7 +211,7 @@ pub(super) async fn propose(proposer: &Proposer, command: Command) -> bool {
     };
 
     match propose_here(&proposer.raft, entry).await {
-        Proposed::Applied(answer) => effective(&proposal.command, machine::from_answer(&answer)),
+        Proposed::Applied(answer) => log_outcome(&proposal.command, machine::from_answer(&answer)),
         other => {
             tracing::debug!(?other, "a planned command was not written");
             false
@@ -248,7 +250,8 @@ pub fn heard(observer: &Observer, state: &State) -> BTreeSet<NodeId> {
     down.filter(|node| spoke(node) || scp_mutant::on("silence-taken-for-life")).collect()
 }
 
-fn effective(command: &Command, answer: Result<Answer, scp_codec::CodecError>) -> bool {
+/// Logs the answer to a planned command. Returns whether the command took effect.
+fn log_outcome(command: &Command, answer: Result<Answer, scp_codec::CodecError>) -> bool {
     match answer {
         Ok(Answer { result: Ok(()), .. }) => {
             if let Command::MarkNodeDown(MarkNodeDown { node, evidence }) = command {

@@ -109,7 +109,7 @@ impl Machine {
         Self { audit, ..self }
     }
 
-    fn too_old(&self, city: Level) -> TooNew {
+    fn report_too_old(&self, city: Level) -> TooNew {
         let too_new = self.release.too_old(&self.state, city);
         self.published.too_new.send_replace(Some(too_new.clone()));
         too_new
@@ -140,7 +140,7 @@ impl scp_raft::Machine for Machine {
         let (version, payload) = codec::split_version(command).expect("an entry begins with its version");
         let level = Level::of_entry(version);
         if level > self.release.known {
-            return Err(self.too_old(level));
+            return Err(self.report_too_old(level));
         }
 
         let proposal: Proposal =
@@ -151,7 +151,7 @@ impl scp_raft::Machine for Machine {
         if self.release.known < Level::KNOWN {
             let needed = (self.release.level_of)(&proposal.command);
             if needed > self.release.known {
-                return Err(self.too_old(needed));
+                return Err(self.report_too_old(needed));
             }
         }
 
@@ -164,7 +164,7 @@ impl scp_raft::Machine for Machine {
             && self.state.level > self.release.known
         {
             let raised = std::mem::replace(&mut self.state, before);
-            return Err(self.too_old(raised.level));
+            return Err(self.report_too_old(raised.level));
         }
 
         if let Some(archive) = &self.audit
@@ -186,16 +186,18 @@ impl scp_raft::Machine for Machine {
     }
 
     fn can_restore(&self, snapshot: &mut dyn io::Read) -> Result<(), TooNew> {
-        let mut head = [0; codec::HEADER_BYTES];
-        let head =
-            snapshot.read_exact(&mut head).map(|()| codec::Header::parse(&head, codec::PAYLOAD_BYTES_MAX));
-        match head {
-            Ok(Ok(head)) if Level::of_snapshot(head.version) > self.release.known => {
-                Err(self.too_old(Level::of_snapshot(head.version)))
-            }
-            // Any other error is detected when the snapshot is read.
-            Ok(_) | Err(_) => Ok(()),
+        // A header that cannot be read is detected when the snapshot is restored.
+        let mut bytes = [0; codec::HEADER_BYTES];
+        if snapshot.read_exact(&mut bytes).is_err() {
+            return Ok(());
         }
+        let Ok(header) = codec::Header::parse(&bytes, codec::PAYLOAD_BYTES_MAX) else { return Ok(()) };
+
+        let level = Level::of_snapshot(header.version);
+        if level > self.release.known {
+            return Err(self.report_too_old(level));
+        }
+        Ok(())
     }
 
     fn restore(&mut self, snapshot: &mut dyn io::Read) -> io::Result<()> {
@@ -240,10 +242,12 @@ pub(crate) fn restored(snapshot: &mut dyn io::Read, place: &Executor) -> io::Res
         loop {
             while ahead < FRAMES_AHEAD && !ended {
                 match read_frame(snapshot)? {
-                    Some(frame) => frames.send(frame).map_err(|_| gone(mpsc::RecvError))?,
+                    Some(frame) => {
+                        frames.send(frame).map_err(|_| gone(mpsc::RecvError))?;
+                        ahead += 1;
+                    }
                     None => ended = true,
                 }
-                ahead += usize::from(!ended);
             }
 
             if ahead == 0 {

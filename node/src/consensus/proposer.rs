@@ -84,8 +84,7 @@ impl Proposer {
     }
 
     /// Gets a proposal committed and applied, wherever the leader is.
-    pub async fn propose(&self, proposal: Proposal) -> Result<Answer, ClusterError> {
-        let mut proposal = proposal;
+    pub async fn propose(&self, mut proposal: Proposal) -> Result<Answer, ClusterError> {
         let mut entry = self.entry(&proposal).await?;
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
 
@@ -130,6 +129,7 @@ impl Proposer {
         self.clock.ready_to_propose(&state).await;
 
         let time = self.clock.bounded(proposal.time, &state);
+        // The proposal is copied only if its command or its time changes.
         let command =
             if sealed.is_none() && time != proposal.time { Some(proposal.command.clone()) } else { sealed };
         let bounded = command.map(|command| Proposal { time, command, ..*proposal });
@@ -173,14 +173,14 @@ impl Proposer {
         while !open.is_empty() {
             let entries = open.iter().map(|(_, entry)| entry.clone()).collect();
             let tried = attempt_many(&self.raft, &*self.transport, entries).await;
-            let last = Instant::now() + PAUSE >= deadline;
+            let is_last_attempt = Instant::now() + PAUSE >= deadline;
 
             let mut again = Vec::new();
             for ((place, entry), outcome) in open.into_iter().zip(tried) {
                 answers[place] = match outcome {
                     Ok(answer) => Some(Ok(answer)),
                     Err(Try::Never(error)) => Some(Err(error)),
-                    Err(Try::Again(why) | Try::NotAMember(why)) if last => {
+                    Err(Try::Again(why) | Try::NotAMember(why)) if is_last_attempt => {
                         Some(Err(ClusterError::NoQuorum { why }))
                     }
                     Err(Try::Again(_) | Try::NotAMember(_)) => {
@@ -264,7 +264,7 @@ async fn ask_leader<R: Request>(
     // later.
     let reply = tokio::select! {
         reply = wire::call(transport, leader, request, TRY_TIMEOUT) => reply,
-        () = replaced(raft, leader) => return Err(Try::Again(texts::leads_no_more(&leader))),
+        () = await_other_leader(raft, leader) => return Err(Try::Again(texts::leads_no_more(&leader))),
     };
 
     reply.map_err(|error| match error {
@@ -276,7 +276,7 @@ async fn ask_leader<R: Request>(
 }
 
 /// Returns when another node is known to lead.
-async fn replaced(raft: &Raft, leader: NodeId) {
+async fn await_other_leader(raft: &Raft, leader: NodeId) {
     let mut status = raft.status();
     let is_another = |status: &scp_raft::Status| status.leader.is_some_and(|now| now != leader);
     let ended = status.wait_for(is_another).await.is_err();

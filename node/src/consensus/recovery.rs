@@ -81,11 +81,11 @@ pub async fn check(member: &RunningNode) -> Result<Vec<NodeId>, LifeError> {
     }
 
     let here = left.nodes.iter().find(|node| node.is_here).and_then(|node| node.last_entry);
-    let most = left.nodes.iter().max_by_key(|node| node.last_entry);
-    if let Some(most) = most.filter(|most| most.last_entry > here) {
+    let newest = left.nodes.iter().max_by_key(|node| node.last_entry);
+    if let Some(newest) = newest.filter(|newest| newest.last_entry > here) {
         return refused(
-            format!("{} has changes that this server has not", most.node_name),
-            format!("Repeat it on {}, as root: scpctl recover", most.node_name),
+            format!("{} has changes that this server has not", newest.node_name),
+            format!("Repeat it on {}, as root: scpctl recover", newest.node_name),
         );
     }
 

@@ -102,19 +102,23 @@ impl Service for Sampler {
     const RETRY_PAUSE_MAX: Duration = Duration::from_millis(2 * STEP_MS);
 
     async fn reconcile(&mut self) -> Result<()> {
+        // Round to the nearest step, because the timer may fire a little early or late.
         self.step = (self.proposer.clock.now().0 + STEP_MS / 2) / STEP_MS;
         let me = self.proposer.me();
         let state = self.proposer.published.state();
         let history = self.history.clone();
         let started = Instant::now();
         let own = spawn_blocking(move || server::read(&history.data_dir));
-        let mut now = sources::read(&self.engines, &state, me).await;
-        now.insert(Object::Node(me), (started, own.await?));
-        let rows: Vec<(Object, Row)> =
-            now.iter().map(|(object, now)| (*object, row(*object, self.before.get(object), now))).collect();
-        let readings = now.iter().map(|(object, (_, reading))| (*object, reading.clone()));
+        let mut samples = sources::read(&self.engines, &state, me).await;
+        samples.insert(Object::Node(me), (started, own.await?));
+
+        let mut rows = Vec::with_capacity(samples.len());
+        for (object, sample) in &samples {
+            rows.push((*object, row(*object, self.before.get(object), sample)));
+        }
+        let readings = samples.iter().map(|(object, (_, reading))| (*object, reading.clone()));
         self.history.readings.store(Arc::new(readings.collect()));
-        self.before = now;
+        self.before = samples;
 
         let history = self.history.clone();
         let is_pruning = self.rounds.is_multiple_of(PRUNE_EVERY_ROUNDS);

@@ -30,17 +30,18 @@ pub(super) async fn read(
     let mut databases = Vec::new();
     for unit in state.units_on(me) {
         match unit {
-            Unit::Vm(id) => vms.push(sample(Object::Vm(id), vm(engines, state, id))),
-            Unit::Head(id) => volumes.push(sample(Object::Volume(id), volume(engines, id))),
+            Unit::Vm(id) => vms.push(sample(Object::Vm(id), read_vm(engines, state, id))),
+            Unit::Head(id) => volumes.push(sample(Object::Volume(id), read_volume(engines, id))),
             Unit::Member(id) => {
-                databases.push(sample(Object::Database(id), database(engines, state, id, me)))
+                databases.push(sample(Object::Database(id), read_database(engines, state, id, me)))
             }
             Unit::Replica(_) | Unit::Instance(_) => {}
         }
     }
 
     let (vms, volumes, databases, apps) =
-        join4(take_samples(vms), take_samples(volumes), take_samples(databases), apps(engines, state)).await;
+        join4(take_samples(vms), take_samples(volumes), take_samples(databases), read_apps(engines, state))
+            .await;
     [vms, volumes, databases, apps].into_iter().flatten().collect()
 }
 
@@ -54,7 +55,7 @@ async fn take_samples(samples: Vec<impl Future<Output = Option<Sample>>>) -> Vec
     taken.collect::<Vec<_>>().await.into_iter().flatten().collect()
 }
 
-async fn vm(engines: &Engines, state: &State, id: VmId) -> Option<Reading> {
+async fn read_vm(engines: &Engines, state: &State, id: VmId) -> Option<Reading> {
     let vm = state.compute.vms.get(&id).filter(|vm| vm.status.phase == VmPhase::Running)?;
     let stats = engines.hypervisor.stats(id).await.ok()?;
     let mut reading = vec![Some(stats.cpu_time_ms as f64 / 1000.0)];
@@ -72,13 +73,13 @@ async fn vm(engines: &Engines, state: &State, id: VmId) -> Option<Reading> {
     Some(reading)
 }
 
-async fn volume(engines: &Engines, id: ResourceId) -> Option<Reading> {
+async fn read_volume(engines: &Engines, id: ResourceId) -> Option<Reading> {
     let traffic = engines.volumes.as_ref()?.traffic(id).await.ok()?;
     let counters = [traffic.read_bytes, traffic.written_bytes, traffic.reads, traffic.writes];
     Some(counters.map(|value| Some(value as f64)).into())
 }
 
-async fn database(engines: &Engines, state: &State, id: ResourceId, me: NodeId) -> Option<Reading> {
+async fn read_database(engines: &Engines, state: &State, id: ResourceId, me: NodeId) -> Option<Reading> {
     let databases = engines.databases.as_ref()?;
     let status = state.storage.databases.get(&id)?;
     let activity = databases.activity(id).await.ok()?;
@@ -97,7 +98,7 @@ async fn database(engines: &Engines, state: &State, id: ResourceId, me: NodeId) 
 }
 
 /// Samples the traffic that this node's router has served, wherever the instances are.
-async fn apps(engines: &Engines, state: &State) -> Vec<Sample> {
+async fn read_apps(engines: &Engines, state: &State) -> Vec<Sample> {
     let Some(apps) = &engines.apps else { return Vec::new() };
     let pools = timeout(ANSWERS_WITHIN, apps.traffic()).await.unwrap_or_default();
     let pools: BTreeMap<&str, _> = pools.iter().map(|pool| (pool.name.as_str(), pool)).collect();

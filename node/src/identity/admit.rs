@@ -72,7 +72,7 @@ impl Admitter {
             return Err(JoinRefusal::Unavailable { why: NO_KEY.into() });
         }
 
-        self.released(stranger.node()).await?;
+        self.await_release(stranger.node()).await?;
 
         let state = self.proposer.published.state();
         let city = state.city.as_ref();
@@ -113,7 +113,7 @@ impl Admitter {
 
     /// Waits until Raft has removed a server that has just left. The server may rejoin with an empty log, and
     /// if it were still in the group, it would vote without the entries that it once acknowledged.
-    async fn released(&self, node: NodeId) -> Result<(), JoinRefusal> {
+    async fn await_release(&self, node: NodeId) -> Result<(), JoinRefusal> {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
             // Catch up with everything that the leader has committed, including membership changes.
@@ -144,7 +144,7 @@ impl Admitter {
 
     /// Picks another node that can issue a certificate. Prefers the leader, then a voter, then a recent
     /// former voter.
-    async fn holder(&self) -> Result<NodeId, JoinRefusal> {
+    async fn find_key_holder(&self) -> Result<NodeId, JoinRefusal> {
         let status = self.proposer.raft.status().borrow().clone();
         let state = self.proposer.published.state();
         let others = state.nodes_up().map(|node| node.id).filter(|id| !status.voters.contains(id));
@@ -167,7 +167,7 @@ impl Admitter {
     }
 
     async fn forward(&self, stranger: Stranger, request: JoinRequest) -> Result<JoinReply, JoinRefusal> {
-        let holder = self.holder().await?;
+        let holder = self.find_key_holder().await?;
         let Stranger { public_key, address } = stranger;
         let request = Admit { public_key, address, request: Box::new(request) };
         let reply = wire::call(&*self.proposer.transport, holder, request, FORWARD_TIMEOUT).await;

@@ -119,7 +119,10 @@ pub async fn part_for(proposer: &Proposer, custody: &Custody, from: NodeId, chec
     proposer.raft.linearizable().await.ok()?;
     let state = proposer.published.state();
     let dealing = state.keys.dealing.as_ref().filter(|dealing| dealing.check == check)?;
-    state.nodes.get(&from).and_then(|_| custody.part(proposer.me(), dealing))
+    if !state.nodes.contains_key(&from) {
+        return None;
+    }
+    custody.part(proposer.me(), dealing)
 }
 
 /// Reports whether this node lacks the city's secret, and whether its share of the secret is intact on disk.

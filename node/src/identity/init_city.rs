@@ -128,10 +128,9 @@ pub async fn audit_rebuild(proposer: &Proposer) -> Result<()> {
     let attempt = Attempt::Request("POST /local/begin-again".into());
     let subject = scp_model::Subject::City;
     let record = RecordAttempt { attempt, subject, who: None, failure: None, omitted: 0 };
-    Ok(proposer
-        .command(Actor::Local(proposer.me()), Command::RecordAttempt(Box::new(record)))
-        .await?
-        .result?)
+    let command = Command::RecordAttempt(Box::new(record));
+    let answer = proposer.command(Actor::Local(proposer.me()), command).await?;
+    Ok(answer.result?)
 }
 
 /// Completes the creation of a city that [`prepare`] began. Does nothing if no creation is pending.

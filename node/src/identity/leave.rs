@@ -55,12 +55,14 @@ pub(crate) async fn leave_without_loss(
     }
 
     removal::check_backups(&state, databases, node).await.map_err(LifeError::Leave)?;
-    let before = state.nodes.get(&node).map(|node| (node.draining, node.schedulable));
-    change(proposer, Command::DrainNode(DrainNode { node, keeps_data: false })).await?;
+    let before = state.nodes.get(&node);
+    let was_draining = before.is_some_and(|node| node.draining);
+    let was_in_service = before.is_some_and(|node| !node.draining && node.schedulable);
+    commit(proposer, Command::DrainNode(DrainNode { node, keeps_data: false })).await?;
 
-    let gone = async {
+    let departure = async {
         hand_over(proposer).await?;
-        dispensable(proposer, issuer).await?;
+        await_dispensable(proposer, issuer).await?;
 
         // Check again, because instances may have accepted mail during the drain.
         check_mail_queue(apps).await?;
@@ -69,21 +71,21 @@ pub(crate) async fn leave_without_loss(
             .map_err(LifeError::Leave)?;
 
         // Redundancy is given up only for an administrator who has drained the node, and so was told what stays.
-        if before.is_some_and(|(was_draining, _)| was_draining) {
+        if was_draining {
             removal::give_up_surplus(proposer, Actor::Local(node), node).await;
         }
 
         remove(proposer).await
     };
 
-    let gone = gone.await;
-    if gone.is_err() && before == Some((false, true)) {
+    let outcome = departure.await;
+    if outcome.is_err() && was_in_service {
         let stay = Command::SetNodeSchedulable(SetNodeSchedulable { node, schedulable: true });
-        if let Err(error) = change(proposer, stay).await {
+        if let Err(error) = commit(proposer, stay).await {
             tracing::warn!(%error, "this node stays, but is still cordoned: scpctl node uncordon {node}");
         }
     }
-    gone
+    outcome
 }
 
 async fn check_mail_queue(apps: Option<&Applications>) -> Result<(), LifeError> {
@@ -92,7 +94,7 @@ async fn check_mail_queue(apps: Option<&Applications>) -> Result<(), LifeError> 
     if total == 0 { Ok(()) } else { Err(LifeError::QueuedMail(total)) }
 }
 
-async fn change(proposer: &Proposer, command: Command) -> Result<(), LifeError> {
+async fn commit(proposer: &Proposer, command: Command) -> Result<(), LifeError> {
     let answer = proposer.command(Actor::Local(proposer.me()), command).await.map_err(anyhow::Error::from)?;
     answer.result.map_err(LifeError::Leave)
 }
@@ -119,7 +121,7 @@ async fn hand_over(proposer: &Proposer) -> Result<(), LifeError> {
 
 /// Waits until the city can do without this node. The voters may be changing, or a new voter may still be
 /// fetching the city key.
-async fn dispensable(proposer: &Proposer, issuer: &Issuer) -> Result<(), LifeError> {
+async fn await_dispensable(proposer: &Proposer, issuer: &Issuer) -> Result<(), LifeError> {
     let deadline = Instant::now() + NEEDED_TIMEOUT;
     loop {
         let refused = removal::refused(proposer, issuer, proposer.me()).await;

@@ -17,7 +17,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use scp_database::Databases;
 use scp_model::{
-    Actor, Command, Kind, NodeId, Rejection, Subject, Unit,
+    Actor, Command, Kind, NodeId, Rejection, ResourceId, Subject, Unit,
     command::{AssignMember, AssignReplica},
     compliance::{holding::Holding, outside::CopyContent},
     database::Database,
@@ -135,17 +135,10 @@ pub(crate) async fn check_backups(
     }
     let Some(server) = state.nodes.get(&node) else { return Ok(()) };
 
-    let all: Vec<_> = state.resources_and_trash_of(Kind::Database).collect();
-    for database in all {
+    let resources: Vec<_> = state.resources_and_trash_of(Kind::Database).collect();
+    for database in resources {
         let id = database.id;
-        let content = CopyContent::Holding(Holding::Backup(database.id));
-        let holds =
-            state.storage.databases.get(&id).is_some_and(|database| database.backup.holders.contains(&node))
-                || state.outside_copies().any(|(_, copy)| {
-                    copy.content == content && copy.place.server().is_some_and(|at| at.0 == node)
-                });
-
-        if !holds {
+        if !holds_backups(state, node, id) {
             continue;
         }
         let Some(spec) = Database::of(&database.spec) else { continue };
@@ -173,6 +166,19 @@ pub(crate) async fn check_backups(
     }
 
     Ok(())
+}
+
+/// Whether the state lists backup files of a database on the node, as a holder or as a copy that was left there.
+fn holds_backups(state: &State, node: NodeId, database: ResourceId) -> bool {
+    let status = state.storage.databases.get(&database);
+    if status.is_some_and(|status| status.backup.holders.contains(&node)) {
+        return true;
+    }
+
+    let content = CopyContent::Holding(Holding::Backup(database));
+    state
+        .outside_copies()
+        .any(|(_, copy)| copy.content == content && copy.place.server().is_some_and(|at| at.0 == node))
 }
 
 /// Whether `voter` reports that it holds the city key.

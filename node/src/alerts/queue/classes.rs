@@ -94,10 +94,17 @@ pub(super) enum Rank {
 }
 
 pub(super) fn rank(warning: &Warning) -> Rank {
+    if warning.code == "no_quorum" {
+        return Rank::Quorum;
+    }
+    if is_lost_server(warning) {
+        return Rank::Server;
+    }
+    if matches!(Class::of(warning), Class::Repetition { .. }) {
+        return Rank::Detail;
+    }
+
     match warning.code.split('_').next() {
-        _ if warning.code == "no_quorum" => Rank::Quorum,
-        _ if is_lost_server(warning) => Rank::Server,
-        _ if matches!(Class::of(warning), Class::Repetition { .. }) => Rank::Detail,
         Some("database" | "share" | "volume" | "route") => Rank::Dependency,
         Some("app" | "vm" | "load" | "iscsi") => Rank::Service,
         Some(_) | None => Rank::Platform,

@@ -103,7 +103,8 @@ impl FileReader {
         let (first, backup) = volumes.opened.first().context("its volumes had never been written")?;
         let shares = match request.object.kind {
             SavedKind::App => {
-                Some(shares_of_app(request, &volumes.connection.run(backup.read_file(SETTINGS)).await?)?)
+                let settings = volumes.connection.run(backup.read_file(SETTINGS)).await?;
+                Some(shares_of_app(request, &settings)?)
             }
             SavedKind::Share => Some(Shares::of_share(*first)),
             _ => None,
@@ -157,12 +158,8 @@ fn shares_of_app(request: &FilesRequest, settings: &[u8]) -> Result<Shares> {
     // Drop the parser's error, because it could quote a secret.
     let settings: SavedSettings =
         serde_json::from_slice(settings).map_err(|_| anyhow!("its settings are invalid"))?;
-    match settings
-        .objects
-        .iter()
-        .find(|object| object.subject == request.object.subject)
-        .map(|object| &object.spec)
-    {
+    let saved = settings.objects.iter().find(|object| object.subject == request.object.subject);
+    match saved.map(|object| &object.spec) {
         Some(SavedSpec::Resource(Spec::App(app))) => Ok(Shares::of_app(&app.template)),
         _ => Err(anyhow!("it lacks the application's settings")),
     }
@@ -215,8 +212,11 @@ async fn relay(
 /// Writes the queued frames to the client, with heartbeats, which also detect a client that has disconnected.
 async fn write_frames(mut queued: mpsc::Receiver<Frame>, mut output: DuplexStream) -> io::Result<()> {
     loop {
-        let next = timeout(HEARTBEAT_INTERVAL, queued.recv()).await;
-        let Some(frame) = next.unwrap_or_else(|_| Some(FileRecord::Heartbeat.into())) else { return Ok(()) };
+        let frame: Frame = match timeout(HEARTBEAT_INTERVAL, queued.recv()).await {
+            Ok(Some(frame)) => frame,
+            Ok(None) => return Ok(()),
+            Err(_) => FileRecord::Heartbeat.into(),
+        };
         timeout(STALL_MAX, output.write_all(&frame.encode())).await??;
     }
 }

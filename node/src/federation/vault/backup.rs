@@ -88,21 +88,19 @@ impl Run {
     async fn add_target(&self, vault: &Vault) -> Result<(), VaultError> {
         let partner = &self.link.partner;
         let json = serde_json::json!(TargetCredentials::None).to_string();
+        let id = RequestId(uuid::Uuid::now_v7());
+        let credentials =
+            self.backups.cluster.seal_secret(secret::key_of(None), json).await.map_err(failed)?;
         let test = TargetTest {
-            id: RequestId(uuid::Uuid::now_v7()),
+            id,
             step: TargetTestStep::Prepare,
             location: TargetLocation::Partner { city: partner.clone() },
-            credentials: self
-                .backups
-                .cluster
-                .seal_secret(secret::key_of(None), json)
-                .await
-                .map_err(failed)?,
+            credentials,
             retention: vault.settings.applied_to(&TargetSettings::default()).retention,
         };
 
         // This loop ends, because the test of the target's location has a time limit.
-        let found = loop {
+        let findings = loop {
             if let Some(outcome) = self.backups.test(&test).await {
                 break outcome.map_err(failed)?;
             }
@@ -118,16 +116,17 @@ impl Run {
         };
 
         let access = TargetAccess {
-            location: found.location,
+            location: findings.location,
             credentials: test.credentials,
-            identity: found.identity.ok_or_else(|| failed("the partner has not stored the target"))?,
-            protection: found.protection,
-            rotation: found.rotation,
+            identity: findings.identity.ok_or_else(|| failed("the partner has not stored the target"))?,
+            protection: findings.protection,
+            rotation: findings.rotation,
         };
 
-        let name = match state.backups.targets.contains_key(partner) {
-            true => Name::new(format!("vault-{partner}")).map_err(failed)?,
-            false => partner.clone(),
+        let name = if state.backups.targets.contains_key(partner) {
+            Name::new(format!("vault-{partner}")).map_err(failed)?
+        } else {
+            partner.clone()
         };
 
         let settings = vault.settings.applied_to(&base);

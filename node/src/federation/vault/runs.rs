@@ -196,9 +196,9 @@ impl Run {
         let partner = &self.link.partner;
         let is_due = lacks_target(&state, partner) || is_backup_due(&state, partner, &vault, self.now());
         let ended = match vault.restore_request {
-            None if !is_due => return Ok(()),
             Some(request) => self.restore(request.to).boxed().await,
-            None => self.back_up(&vault).boxed().await,
+            None if is_due => self.back_up(&vault).boxed().await,
+            None => return Ok(()),
         };
 
         if let Err(error) = ended {
@@ -208,11 +208,11 @@ impl Run {
 
         let bytes = self.result.bytes + self.link.bytes.load(Ordering::Relaxed);
         let run = VaultRun { ended_at: self.now(), bytes, ..self.result.clone() };
-        self.report(match vault.restore_request {
+        let report = match vault.restore_request {
             Some(request) => VaultReport::Restored { request: request.index, run },
             None => VaultReport::BackedUp { request: vault.backup_request, run },
-        })
-        .await
+        };
+        self.report(report).await
     }
 
     /// Removes from `scpctl where` the backups that the partner no longer has.

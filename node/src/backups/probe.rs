@@ -226,7 +226,8 @@ impl TargetHandle {
 
         let probe = match connection.run(target.probe()).await {
             Err(Error::Missing) if matches!(connection.remote, Remote::Partner(_)) => bail!(
-                "the backups were deleted at the partner. Recover them within the lock period: scpctl backup target run NAME --undelete"
+                "the backups were deleted at the partner. Recover them within the lock period: scpctl backup target run {} --undelete",
+                self.name
             ),
             probe => probe?,
         };

@@ -343,9 +343,8 @@ impl TargetView<'_> {
 
         if let Some((at, count)) = status.vanished.filter(|(at, _)| now.since_ms(*at) < VANISHED_SHOWN_MS) {
             let remedy = match self.target.access.protection {
-                TargetProtection::Locked { .. } => {
-                    texts::find_out_who_deleted_them().colon(&"scpctl backup target run NAME --undelete")
-                }
+                TargetProtection::Locked { .. } => texts::find_out_who_deleted_them()
+                    .colon(&format!("scpctl backup target run {name} --undelete")),
                 TargetProtection::OwnDisk { .. } | TargetProtection::Deletable => {
                     texts::find_out_who_deleted_them_see().colon(&"scpctl backup list --all-projects")
                 }

@@ -15,6 +15,7 @@ const ACTIONS = [
   ["apps", "guestbook", "", "Scale", { "Most instances": "3" }, (it) => it.max_instances === 3],
   ["databases", "records", "", "Resize", { "Disk (GiB)": "1.5" }, (it) => it.storage_mib === 1536],
   ["networks", "inner", "", "Disconnect from the router", {}, (it) => !it.router],
+  ["load-balancers", "ssh", "", "Edit", { Port: "20022" }, (it) => it.port === 20_022],
   ["security-groups", "office", "", "Add a rule", { Protocol: "icmp" }, (it) => it.rules.length === 2],
   [
     "projects",

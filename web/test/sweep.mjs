@@ -29,7 +29,13 @@ export async function furnish(admin) {
     [
       "load-balancers",
       "Create a load balancer",
-      { Name: "ssh", Protocol: "tcp", "First member": "counter", "Port of the members": "22" },
+      {
+        Name: "ssh",
+        Protocol: "tcp",
+        "Networks that may connect": "0.0.0.0/0",
+        "First member": "counter",
+        "Port of the members": "22",
+      },
     ],
     ["keypairs", "Add an SSH key", { Name: "ana", "Public key": KEY }],
     ["flavors", "Create a size", { Name: "enormous", vCPUs: "8", "Memory (GiB)": "60" }],

@@ -1,14 +1,14 @@
 // Load balancers.
 import { may } from "../api/access";
-import { send } from "../api/client";
+import { call } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api, Reference } from "../api/types";
 import { inProject, on, option, splitList } from "../forms/command";
 import { deletion, type Place, pathOf } from "../forms/common";
+import { difference, editing, type Setting, setting } from "../forms/edit";
 import {
   action,
   advanced,
-  destructive,
   type Field,
   nameField,
   numberField,
@@ -18,16 +18,19 @@ import {
   selectField,
   thenOpen,
 } from "../forms/model";
+import { listField, pairsField, switchField, textField } from "../forms/settings";
 import { t } from "../i18n";
 import { ActionButton } from "../ui/Actions";
 import { eventsTab } from "../ui/Events";
 import { screenOf } from "../ui/kind";
 import { Log } from "../ui/Log";
 import { Loaded } from "../ui/notices";
+import { removing } from "../ui/Panel";
 import { Codes, Link, Links, Phase, Section, WebLink } from "../ui/parts";
 import { Table } from "../ui/Table";
 
 type Balancer = Api["LoadBalancerResource"];
+type Change = Api["LoadBalancerChange"];
 const BALANCERS: Place = { path: "load-balancers", noun: "lb" };
 
 const EVERYBODY = "0.0.0.0/0";
@@ -37,6 +40,7 @@ const allowField = (initial?: string): Field => ({
   placeholder: "203.0.113.0/24",
   hint: t("{range} admits everybody.", { range: EVERYBODY }),
   initial,
+  parse: splitList,
 });
 
 const create = () =>
@@ -51,10 +55,12 @@ const create = () =>
         { value: "tcp", text: "TCP" },
       ]),
       allow: { ...allowField(), when: (it) => it.protocol === "tcp" },
-      member: orNone(objectField(t("First member"), "/v1/vms")),
+      member: { ...orNone(objectField(t("First member"), "/v1/vms")), apiName: "add_members" },
       member_port: numberField(t("Port of the members"), 80, 1, 65_535),
       route: advanced({
         label: t("Host name"),
+        apiName: "add_routes",
+        when: (it) => it.protocol === "http",
         optional: true,
         hint: t("For example: {example}", { example: "www.example.org" }),
       }),
@@ -76,48 +82,136 @@ const create = () =>
       ],
       [option("--route", it.route), option("--health-path", it.health_path), inProject(it.project)],
     ],
-    async run({ name, project, protocol, ...it }) {
-      const settings = {
-        member_port: Number(it.member_port),
-        add_members: [it.member].filter(Boolean),
-        add_routes: [it.route].filter(Boolean),
-        health_path: it.health_path || undefined,
-        allow: protocol === "tcp" ? splitList(it.allow) : undefined,
-      };
-      const made = await send<Balancer>("POST", "/v1/load-balancers", {
+    requests: ({ name, project, protocol, ...it }) =>
+      call("POST", "/v1/load-balancers", {
         name,
         project,
         protocol,
-        settings,
-      } satisfies Api["LoadBalancerCreate"]);
-      return thenOpen("load-balancers", made.id);
-    },
+        settings: {
+          member_port: Number(it.member_port),
+          add_members: [it.member].filter(Boolean),
+          add_routes: [it.route].filter(Boolean),
+          health_path: it.health_path || undefined,
+          allow: protocol === "tcp" ? splitList(it.allow) : undefined,
+        },
+      } satisfies Api["LoadBalancerCreate"]),
+    done: (made: Balancer) => thenOpen("load-balancers", made.id),
   }));
+
+const change = (item: Balancer, body: Change) => call("PATCH", pathOf(BALANCERS, item), body);
+
+function settingsFields(now: Balancer) {
+  const isHttp = now.protocol === "http";
+  return {
+    routes: isHttp && { ...listField(t("Host names"), now.routes), apiName: "add_routes" },
+    port: !isHttp && { ...numberField(t("Port"), 0, 1, 65_535), initial: String(now.port ?? "") },
+    member_port: numberField(t("Port of the members"), now.member_port, 1, 65_535),
+    health_path: { ...textField(t("Health check"), now.health_path), placeholder: "/health" },
+    selector: advanced(pairsField(t("Members by label"), now.selector, t("One on each line, such as team=water."))),
+    round_robin: advanced(switchField(t("Members take turns"), now.round_robin)),
+    sticky: isHttp && advanced(switchField(t("Keep each client on one member"), now.sticky)),
+    allow_http: isHttp && advanced(switchField(t("Serve plain HTTP too"), now.allow_http)),
+  };
+}
+
+const edit = (item: Balancer) =>
+  editing<Balancer, Change & { routes: string[] }>(t("Edit"), {
+    title: `${t("Edit")}: ${item.name}`,
+    read: pathOf(BALANCERS, item),
+    fields: settingsFields,
+    command({ routes, selector, ...plain }, now) {
+      const { added, removed } = difference(now.routes, routes);
+      const labels = Object.entries(selector ?? {}).map((pair) => option("--selector", pair.join("=")));
+      return on(
+        "lb set",
+        item,
+        Object.entries(plain).map(([key, value]) => `--${key.replace("_", "-")}=${value}`),
+        added.map((it) => option("--route", it)),
+        removed.map((it) => option("--remove-route", it)),
+        !!selector && (labels.length > 0 ? labels : "--no-selector"),
+      );
+    },
+    requests({ routes, ...body }, now) {
+      const { added, removed } = difference(now.routes, routes);
+      return change(item, { ...body, add_routes: added, remove_routes: removed });
+    },
+  });
+
+/** A load balancer has no values until one is set. */
+const checkField = (flag: string, label: string, value?: number | null): Setting => ({
+  ...numberField(label, 0, 1),
+  flag,
+  initial: String(value ?? ""),
+  placeholder: t("Default"),
+  optional: value ? undefined : true,
+});
+
+const editMonitor = (item: Balancer) =>
+  editing<Balancer, Api["HealthMonitor"]>(t("Tune the health check"), {
+    title: `${t("Tune the health check")}: ${item.name}`,
+    read: pathOf(BALANCERS, item),
+    fields: ({ monitor }) => ({
+      interval_s: checkField("--check-interval=%", t("Seconds between checks"), monitor?.interval_s),
+      timeout_s: checkField("--check-timeout=%", t("Seconds until a check fails"), monitor?.timeout_s),
+      rise: checkField("--check-rise=%", t("Passed checks until healthy"), monitor?.rise),
+      fall: checkField("--check-fall=%", t("Failed checks until unhealthy"), monitor?.fall),
+      statuses: setting("--check-statuses=%", {
+        ...textField(t("Healthy HTTP statuses"), monitor?.statuses),
+        placeholder: "200-399",
+      }),
+    }),
+    command: on("lb set", item),
+    requests: (monitor) => change(item, { monitor }),
+  });
 
 const setAllowed = (item: Balancer) =>
-  action(t("Change who may connect"), () => ({
+  editing<Balancer, { allow: string[] }>(t("Change who may connect"), {
     title: `${t("Change who may connect")}: ${item.name}`,
-    fields: { allow: allowField(item.allow?.join(", ") ?? EVERYBODY) },
-    command: ({ allow }) => on("lb set", item, option("--allow", splitList(allow).join(","))),
-    run: ({ allow }) =>
-      send("PATCH", pathOf(BALANCERS, item), { allow: splitList(allow) } satisfies Api["LoadBalancerChange"]),
-  }));
+    read: pathOf(BALANCERS, item),
+    fields: (now) => ({ allow: setting("--allow=%", allowField(now.allow?.join(", ") ?? EVERYBODY)) }),
+    command: on("lb set", item),
+    requests: (changed) => change(item, changed),
+  });
+
+const setStaff = (item: Balancer) =>
+  editing<Balancer, Api["StaffOnly"]>(t("Change who may connect"), {
+    title: `${t("Change who may connect")}: ${item.name}`,
+    intro: t("With groups and networks, a visitor needs both."),
+    read: pathOf(BALANCERS, item),
+    fields: ({ staff_only }) => ({
+      groups: {
+        ...textField(
+          t("Directory groups"),
+          staff_only?.groups?.join("\n"),
+          t("One on each line. Visitors log in, and must be in one of them."),
+        ),
+        type: "lines",
+        parse: (text) => text.split("\n").filter(Boolean),
+      },
+      networks: listField(t("Office networks"), staff_only?.networks),
+    }),
+    command(changed, now) {
+      const { groups, networks } = { ...now.staff_only, ...changed };
+      return on(
+        "lb set",
+        item,
+        "--no-staff-only",
+        groups?.map((it) => option("--staff-group", it)),
+        networks?.map((it) => option("--staff-network", it)),
+      );
+    },
+    requests: (staff_only) => change(item, { staff_only }),
+  });
 
 function Members({ item }: { item: Balancer }) {
-  const change = (body: Api["LoadBalancerChange"]) => send("PATCH", pathOf(BALANCERS, item), body);
   const add = action(t("Add a member"), () => ({
     title: `${t("Add a member")}: ${item.name}`,
     fields: { vm: objectField(t("VM"), "/v1/vms", item.project?.id) },
     command: ({ vm }) => on("lb add", item, vm),
-    run: ({ vm }) => change({ add_members: [vm] }),
+    requests: ({ vm }) => change(item, { add_members: [vm] }),
   }));
   const remove = (vm: Reference) =>
-    destructive(t("Remove"), () => ({
-      title: `${t("Remove")}: ${vm.name}`,
-      loses: () => t("The VM gets no more connections from this load balancer."),
-      command: () => on("lb remove", item, vm.name),
-      run: () => change({ remove_members: [vm.id] }),
-    }));
+    removing(vm.name, on("lb remove", item, vm.name), change(item, { remove_members: [vm.id] }));
   const phaseOf = ({ healthy }: Api["MemberHealth"]) =>
     typeof healthy === "boolean" ? (healthy ? "healthy" : "unhealthy") : "unknown";
   return (
@@ -155,10 +249,10 @@ export const balancers = screenOf<Balancer>({
   about: "One address in front of several VMs, with health checks and HTTPS.",
   owner: "project",
   create,
-  actions: (it) => [
-    may.change(it) && it.protocol === "tcp" && setAllowed(it),
-    may.change(it) && deletion(BALANCERS, it),
-  ],
+  actions: (it) =>
+    may.change(it)
+      ? [edit(it), it.protocol === "tcp" ? setAllowed(it) : setStaff(it), editMonitor(it), deletion(BALANCERS, it)]
+      : [],
   columns: () => [
     [t("Address"), address],
     [t("Protocol"), (it) => it.protocol.toUpperCase()],

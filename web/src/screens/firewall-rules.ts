@@ -1,11 +1,11 @@
 // Firewall rules as fields: a protocol, ports and a peer.
-import { send } from "../api/client";
+import { call } from "../api/client";
 import type { Api, Named } from "../api/types";
 import { on, option, splitList } from "../forms/command";
 import { type Field, readRows, rowsField, selectField, type Values } from "../forms/model";
 import { textField } from "../forms/settings";
 import { t } from "../i18n";
-import { removal } from "../ui/Panel";
+import { removing } from "../ui/Panel";
 import type { Column } from "../ui/Table";
 
 type Traffic = Values<"protocol" | "ports">;
@@ -25,7 +25,7 @@ export function trafficOf({ protocol, ports }: Traffic): string[] {
 
 export const ruleFields = () => ({ ...trafficFields(), from: { ...textField(t("From")), placeholder: t("Anywhere") } });
 export const rulesOf = (it: Traffic & { from: string }): Api["SecurityRule"][] =>
-  trafficOf(it).map((allow) => ({ allow, from: it.from.trim() || undefined }));
+  trafficOf(it).map((allow) => ({ allow, from: it.from || undefined }));
 
 export const rulesField = (): Field => ({
   ...rowsField(t("Allowed incoming traffic"), t("Add a rule"), ruleFields()),
@@ -45,14 +45,13 @@ export const allowOption = (rows?: string) =>
   );
 
 export const changeGroup = (group: Named, body: Api["SecurityGroupChange"]) =>
-  send("PATCH", `/v1/security-groups/${group.id}`, body);
+  call("PATCH", `/v1/security-groups/${group.id}`, body);
 
 export const removeRule = (group: Named, rule: Api["SecurityRule"]) =>
-  removal(
+  removing(
     rule.allow,
-    t("New connections that only this rule allows are refused."),
     on("security-group revoke", group, rule.allow, option("--from", rule.from)),
-    () => changeGroup(group, { remove: [rule] }),
+    changeGroup(group, { remove: [rule] }),
   );
 
 export const ruleColumns = (): Column<Api["SecurityRule"]>[] => [

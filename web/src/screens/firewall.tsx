@@ -1,11 +1,12 @@
 // How traffic gets in: security groups, floating IPs, and the external networks that those come from.
 import { may } from "../api/access";
-import { send } from "../api/client";
+import { call } from "../api/client";
 import type { Api } from "../api/types";
-import { inProject, on, option, splitList } from "../forms/command";
+import { inProject, on, option } from "../forms/command";
 import { deletion, type Place, pathOf } from "../forms/common";
+import { editing } from "../forms/edit";
 import { action, nameField, objectField, orNone, projectField, thenOpen } from "../forms/model";
-import { textField } from "../forms/settings";
+import { listField, switchField } from "../forms/settings";
 import { t } from "../i18n";
 import { screenOf } from "../ui/kind";
 import { ListPanel } from "../ui/Panel";
@@ -43,18 +44,30 @@ const createGroup = () =>
         option("--from", readRules(it.rules)[0]?.from),
         inProject(it.project),
       ],
-    async run(it) {
-      const body: Api["SecurityGroupCreate"] = { name: it.name, project: it.project, rules: readRules(it.rules) };
-      return thenOpen("security-groups", (await send<Group>("POST", "/v1/security-groups", body)).id);
-    },
+    requests: ({ name, project, rules }) =>
+      call("POST", "/v1/security-groups", {
+        name,
+        project,
+        rules: readRules(rules),
+      } satisfies Api["SecurityGroupCreate"]),
+    done: (made: Group) => thenOpen("security-groups", made.id),
   }));
+
+const editGroup = (group: Group) =>
+  editing<Group, { admits_members: boolean }>(t("Edit"), {
+    title: `${t("Edit")}: ${group.name}`,
+    read: pathOf(GROUPS, group),
+    fields: (now) => ({ admits_members: switchField(t("Members reach each other"), now.admits_members) }),
+    command: () => false,
+    requests: (changed) => changeGroup(group, changed),
+  });
 
 function Rules({ item }: { item: Group }) {
   const add = action(t("Add a rule"), () => ({
     title: `${t("Add a rule")}: ${item.name}`,
     fields: ruleFields(),
     command: (it) => on("security-group allow", item, trafficOf(it), option("--from", it.from)),
-    run: (it) => changeGroup(item, { add: rulesOf(it) }),
+    requests: (it) => changeGroup(item, { add: rulesOf(it) }),
   }));
   return (
     <ListPanel<Api["SecurityRule"]>
@@ -73,7 +86,7 @@ export const securityGroups = screenOf<Group>({
   about: "Firewall rules. Incoming traffic that no rule allows is refused.",
   owner: "project",
   create: createGroup,
-  actions: (it) => [may.change(it) && deletion(GROUPS, it)],
+  actions: (it) => (may.change(it) ? [editGroup(it), deletion(GROUPS, it)] : []),
   columns: () => [
     [t("Rules"), (it) => <Codes of={[...new Set(it.rules.map((rule) => rule.allow))]} />],
     [t("Ports"), (it) => it.ports],
@@ -103,8 +116,8 @@ const createFloatingIp = () =>
       option("--vm", it.vm),
       inProject(it.project),
     ],
-    run: ({ name, project, external_network, vm }) =>
-      send("POST", "/v1/floating-ips", {
+    requests: ({ name, project, external_network, vm }) =>
+      call("POST", "/v1/floating-ips", {
         name,
         project,
         external_network,
@@ -114,24 +127,26 @@ const createFloatingIp = () =>
 
 function floatingIpActions(ip: FloatingIp) {
   if (!may.change(ip)) return [];
-  const change = (body: Api["FloatingIpChange"]) => send("PATCH", pathOf(FLOATING, ip), body);
+  const change = (body: Api["FloatingIpChange"]) => call("PATCH", pathOf(FLOATING, ip), body);
   return [
-    action(t("Attach to a VM"), () => ({
-      title: `${t("Attach to a VM")}: ${ip.address}`,
-      fields: { vm: objectField(t("VM"), "/v1/vms", ip.project?.id) },
-      command: ({ vm }) => on("floating-ip attach", ip, vm),
-      run: ({ vm }) => change({ vm }),
-    })),
+    !ip.forwards?.length &&
+      action(t("Attach to a VM"), () => ({
+        title: `${t("Attach to a VM")}: ${ip.address}`,
+        fields: { vm: objectField(t("VM"), "/v1/vms", ip.project?.id) },
+        command: ({ vm }) => on("floating-ip attach", ip, vm),
+        requests: ({ vm }) => change({ vm }),
+      })),
     !!ip.vm &&
       action(t("Detach"), () => ({
         title: `${t("Detach")}: ${ip.address}`,
-        intro: t("The VM is no longer reachable at this address."),
         command: () => on("floating-ip detach", ip),
-        run: () => change({}),
+        requests: () => change({}),
       })),
     deletion(FLOATING, ip),
   ];
 }
+
+const forwarded = (ip: FloatingIp) => (ip.forwards ?? []).map((it) => `${it.port} → ${it.vm?.name ?? "–"}:${it.to}`);
 
 export const floatingIps = screenOf<FloatingIp>({
   ...FLOATING,
@@ -144,10 +159,13 @@ export const floatingIps = screenOf<FloatingIp>({
   columns: () => [
     [t("Address"), (it) => <code>{it.address}</code>],
     [t("VM"), (it) => <Link to="vms" item={it.vm} />],
+    [t("Forwarded ports"), (it) => <Codes of={forwarded(it)} />],
   ],
   essentials: (it) => [
     [t("Address"), <code>{it.address}</code>],
-    [t("VM"), <Link to="vms" item={it.vm} />],
+    it.forwards?.length
+      ? [t("Forwarded ports"), <Codes of={forwarded(it)} />]
+      : [t("VM"), <Link to="vms" item={it.vm} />],
   ],
   facts: (it) => [[t("External network"), <Link to="external-networks" item={it.external_network} />]],
 });
@@ -168,37 +186,42 @@ const createExternalNetwork = () =>
       option("--range", it.range),
       option("--gateway", it.gateway),
     ],
-    run: ({ name, range, gateway }) =>
-      send("POST", "/v1/external-networks", {
+    requests: ({ name, range, gateway }) =>
+      call("POST", "/v1/external-networks", {
         name,
         range,
         gateway: gateway || undefined,
       } satisfies Api["ExternalNetworkCreate"]),
   }));
 
-const exclude = (network: Api["ExternalNetworkResource"]) =>
-  action(t("Exclude addresses"), () => ({
-    title: `${t("Exclude addresses")}: ${network.name}`,
-    fields: {
-      excluded: textField(t("Addresses"), network.excluded.join(", "), t("They are never used as floating IPs.")),
-    },
-    command: (it) =>
-      !!it.excluded &&
+type External = Api["ExternalNetworkResource"];
+
+const editExternal = (network: External) =>
+  editing<External, Api["ExternalNetworkChange"]>(t("Edit"), {
+    title: `${t("Edit")}: ${network.name}`,
+    read: pathOf(EXTERNAL, network),
+    fields: (now) => ({
+      excluded: listField(t("Exclude addresses"), now.excluded, t("They are never used as floating IPs.")),
+      reaches_servers: switchField(t("VMs may reach the servers' network"), now.reaches_servers),
+    }),
+    command: ({ excluded, reaches_servers }) =>
+      excluded?.length !== 0 &&
       on(
         "external-network set",
         network,
-        splitList(it.excluded).map((one) => option("--exclude", one)),
+        excluded?.map((one) => option("--exclude", one)),
+        reaches_servers !== undefined && `--reaches-servers=${reaches_servers}`,
       ),
-    run: (it) => send("PATCH", pathOf(EXTERNAL, network), { excluded: splitList(it.excluded) }),
-  }));
+    requests: (changed) => call("PATCH", pathOf(EXTERNAL, network), changed),
+  });
 
-export const externalNetworks = screenOf<Api["ExternalNetworkResource"]>({
+export const externalNetworks = screenOf<External>({
   ...EXTERNAL,
   title: "External networks",
   about: "Free addresses of the servers' network, from which floating IPs are taken.",
   owner: "city",
   create: createExternalNetwork,
-  actions: (it) => [may.operate() && exclude(it), may.operate() && deletion(EXTERNAL, it)],
+  actions: (it) => [may.operate() && editExternal(it), may.operate() && deletion(EXTERNAL, it)],
   columns: () => [
     [t("Address range"), (it) => <code>{it.range}</code>],
     [t("Floating IPs"), (it) => it.given],

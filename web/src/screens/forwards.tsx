@@ -1,16 +1,16 @@
 // The ports of a floating IP that lead to VMs.
 import { may } from "../api/access";
-import { send } from "../api/client";
+import { call } from "../api/client";
 import type { Api } from "../api/types";
 import { on } from "../forms/command";
 import { action, numberField, objectField, selectField } from "../forms/model";
 import { t } from "../i18n";
-import { ListPanel, removal } from "../ui/Panel";
+import { ListPanel, removing } from "../ui/Panel";
 import { Link } from "../ui/parts";
 import { protocolChoices } from "./firewall-rules";
 
 type FloatingIp = Api["FloatingIpResource"];
-const change = (ip: FloatingIp, body: Api["FloatingIpChange"]) => send("PATCH", `/v1/floating-ips/${ip.id}`, body);
+const change = (ip: FloatingIp, body: Api["FloatingIpChange"]) => call("PATCH", `/v1/floating-ips/${ip.id}`, body);
 const portField = (label: string) => ({ ...numberField(label, 0, 1, 65_535), initial: "" });
 
 const forward = (ip: FloatingIp) =>
@@ -19,12 +19,12 @@ const forward = (ip: FloatingIp) =>
     manual: "operating/networks/floating-ips",
     fields: {
       protocol: selectField(t("Protocol"), protocolChoices("tcp", "udp")),
-      port: portField(t("External port")),
+      port: { ...portField(t("External port")), apiName: "forward" },
       vm: objectField(t("VM"), "/v1/vms", ip.project?.id),
       to: { ...portField(t("Port of the VM")), hint: t("The VM's firewall must allow this port too.") },
     },
     command: (it) => on("floating-ip forward", ip, `${it.protocol}:${it.port}`, `${it.vm}:${it.to}`),
-    run: (it) => change(ip, { forward: [{ port: `${it.protocol}:${it.port}`, vm: it.vm, to: Number(it.to) }] }),
+    requests: (it) => change(ip, { forward: [{ port: `${it.protocol}:${it.port}`, vm: it.vm, to: Number(it.to) }] }),
   }));
 
 export const Forwards = ({ item }: { item: FloatingIp }) => (
@@ -41,12 +41,7 @@ export const Forwards = ({ item }: { item: FloatingIp }) => (
     rowActions={
       may.change(item) &&
       (({ port }) => [
-        removal(
-          port,
-          t("The VM is no longer reachable at this address."),
-          on("floating-ip forward", item, "--remove", port),
-          () => change(item, { remove: [port] }),
-        ),
+        removing(port, on("floating-ip forward", item, "--remove", port), change(item, { remove: [port] })),
       ])
     }
   />

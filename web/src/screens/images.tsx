@@ -1,12 +1,13 @@
 // What a VM is made from: images, sizes (flavors) and SSH keys (keypairs).
 import { may, projectLabel, projectName, projects } from "../api/access";
-import { call, get, send, upload, url } from "../api/client";
+import { ApiError, call, get, upload, url } from "../api/client";
 import type { Api } from "../api/types";
 import { gibToMib, inProject, on, option, size } from "../forms/command";
 import { deletion, type Place } from "../forms/common";
-import { editing, setting } from "../forms/edit";
+import { difference, editing, setting } from "../forms/edit";
 import {
   action,
+  advanced,
   checkboxField,
   nameField,
   numberField,
@@ -15,7 +16,7 @@ import {
   sizeField,
   thenOpen,
 } from "../forms/model";
-import { switchField } from "../forms/settings";
+import { listField, switchField } from "../forms/settings";
 import { t } from "../i18n";
 import { bytes, mib } from "../i18n/format";
 import { word } from "../i18n/words";
@@ -29,7 +30,25 @@ const IMAGES: Place = { path: "images", noun: "image" };
 const FLAVORS: Place = { path: "flavors", noun: "flavor" };
 const KEYPAIRS: Place = { path: "keypairs", noun: "keypair" };
 
-const nameOfFile = (file: string) => file.replace(/\.[^.]*$/, "").replace(/[^\w.-]/g, "-");
+const NAME_LENGTH_MAX = 63;
+
+/** Empty if the file's name has letters that a name cannot have, even without their accents. */
+function nameOfFile(file: string): string {
+  const plain = file
+    .replace(/\.[^.]*$/, "")
+    .normalize("NFKD")
+    .replace(/\p{M}/gu, "");
+  if (/(?![a-z])\p{L}/iu.test(plain)) return "";
+  return plain
+    .replace(/[^\w.-]+/g, "-")
+    .slice(0, NAME_LENGTH_MAX)
+    .replace(/^[_.-]+|[_.-]+$/g, "");
+}
+
+function nameNeeded(): ApiError {
+  const why = t("The file's name cannot be used. Type a name.");
+  return new ApiError({ status: 0, code: "console", detail: why, invalid: [{ field: "name", why }] });
+}
 
 const CONVERSION_POLL_MS = 2000;
 
@@ -80,27 +99,23 @@ export const uploadImage = () =>
     ],
     async run(it, { file, onProgress }) {
       const query = { name: it.name || nameOfFile(it.file), project: it.project, visibility: it.public && "public" };
+      if (!query.name) throw nameNeeded();
       const image = await sendImage(crypto.randomUUID(), query, file ?? new Blob(), onProgress);
       return thenOpen("images", image.id);
     },
   }));
 
 const edit = (image: Api["Image"]) =>
-  editing<Api["Image"], { protected: boolean; shared: boolean }>(t("Edit"), {
+  editing<Api["Image"], Api["ImageChange"] & { shared: boolean }>(t("Edit"), {
     title: `${t("Edit")}: ${image.name}`,
     read: `/v1/images/${image.id}`,
     fields: (now) => ({
       protected: setting("--protected=%", switchField(t("Protect from deletion"), now.protected)),
       shared:
-        may.operate() &&
-        setting(
-          "--public=%",
-          switchField(
-            t("Offer it to all projects"),
-            now.visibility === "public",
-            t("All projects can then read its data."),
-          ),
-        ),
+        may.operate() && setting("--public=%", switchField(t("Offer it to all projects"), now.visibility === "public")),
+      deactivated: setting("--deactivated=%", switchField(t("Refuse new VMs and volumes"), now.deactivated)),
+      min_disk_mib: setting("--min-disk=%MiB", advanced(sizeField(t("Smallest disk"), now.min_disk_mib ?? 0))),
+      min_memory_mib: setting("--min-memory=%MiB", advanced(sizeField(t("Least memory"), now.min_memory_mib ?? 0))),
     }),
     command: on("image set", image),
     requests: ({ shared, ...body }) =>
@@ -109,6 +124,31 @@ const edit = (image: Api["Image"]) =>
         visibility: shared === undefined ? undefined : shared ? "public" : "private",
       } satisfies Api["ImageChange"]),
   });
+
+function share(image: Api["Image"]) {
+  const names = (it: Api["Image"]) => (it.shared_with ?? []).map((id) => projectName(id));
+  return editing<Api["Image"], { share_with: string[] }>(t("Share with projects"), {
+    title: `${t("Share with projects")}: ${image.name}`,
+    read: `/v1/images/${image.id}`,
+    fields: (now) => ({ share_with: listField(t("Projects"), names(now)) }),
+    command({ share_with }, now) {
+      const { added, removed } = difference(names(now), share_with);
+      return on(
+        "image set",
+        image,
+        added.map((it) => option("--share-with", it)),
+        removed.map((it) => option("--unshare-with", it)),
+      );
+    },
+    requests({ share_with }, now) {
+      const { added, removed } = difference(names(now), share_with);
+      return call("PATCH", `/v1/images/${image.id}/settings`, {
+        share_with: added,
+        unshare_with: removed,
+      } satisfies Api["ImageChange"]);
+    },
+  });
+}
 
 const storedSize = (it: Api["Image"]) => (it.in_replicas ? (it.snapshot_mib ?? 0) * 2 ** 20 : it.size_bytes);
 
@@ -122,7 +162,7 @@ export const images = screenOf<Api["Image"]>({
   create: uploadImage,
   actions: (it) =>
     (it.visibility === "public" ? may.operate() : may.change(it))
-      ? [edit(it), !it.protected && deletion(IMAGES, it)]
+      ? [edit(it), it.visibility !== "public" && share(it), !it.protected && deletion(IMAGES, it)]
       : [],
   columns: () => [
     [t("Size"), (it) => bytes(storedSize(it)), storedSize],
@@ -186,8 +226,8 @@ const createFlavor = () =>
       "--disk",
       size(gibToMib(it.disk)),
     ],
-    run: ({ name, ...it }) =>
-      send("POST", "/v1/flavors", {
+    requests: ({ name, ...it }) =>
+      call("POST", "/v1/flavors", {
         name,
         resources: { vcpus: Number(it.vcpus), memory_mib: gibToMib(it.memory), disk_mib: gibToMib(it.disk) },
       } satisfies Api["FlavorCreate"]),
@@ -222,8 +262,8 @@ const createKeypair = () =>
       public_key: { label: t("Public key"), type: "lines", hint: t("The contents of a file such as id_ed25519.pub.") },
     },
     command: (it) => ["keypair", "create", it.name, "--public-key", "id_ed25519.pub", inProject(it.project)],
-    run: ({ name, project, public_key }) =>
-      send("POST", "/v1/keypairs", { name, project, public_key: public_key.trim() } satisfies Api["KeypairCreate"]),
+    requests: ({ name, project, public_key }) =>
+      call("POST", "/v1/keypairs", { name, project, public_key } satisfies Api["KeypairCreate"]),
   }));
 
 export const keypairs = screenOf<Api["Keypair"]>({

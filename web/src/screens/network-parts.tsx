@@ -1,38 +1,87 @@
-// The subnets of a network, and the routers and the egress rules of its project.
+// The subnets and ports of a network, and the routers and the egress rules of its project.
 import { may } from "../api/access";
-import { send, url } from "../api/client";
+import { call, url } from "../api/client";
 import { useGet, useItems } from "../api/hooks";
 import type { Api, Network } from "../api/types";
-import { inProject, on, option, splitList } from "../forms/command";
-import { action, nameField } from "../forms/model";
-import { switchField, textField, yesOrNo } from "../forms/settings";
+import { inProject, on, option } from "../forms/command";
+import { editing, setting } from "../forms/edit";
+import { action, advanced, nameField } from "../forms/model";
+import { listField, switchField, textField, yesOrNo } from "../forms/settings";
 import { t } from "../i18n";
-import { ListPanel, removal, useMatching } from "../ui/Panel";
-import { Links } from "../ui/parts";
+import { ListPanel, removing, useMatching } from "../ui/Panel";
+import { Codes, Link, Links } from "../ui/parts";
 import { trafficFields, trafficOf } from "./firewall-rules";
+import { editPort } from "./ports";
 
 type Subnet = Api["SubnetResource"];
+type Router = Api["RouterResource"];
+
+const routesField = (routes?: string[] | null) => ({
+  ...listField(t("Static routes"), routes),
+  placeholder: "10.9.0.0/16=10.1.0.5",
+});
 
 const subnetActions = (subnet: Subnet) => [
-  action(t("Edit"), () => ({
+  editing<Subnet, Api["SubnetSettings"] & { gateway: string }>(t("Edit"), {
     title: `${t("Subnet")}: ${subnet.range}`,
-    verb: t("Save"),
-    fields: {
-      dns: { ...textField(t("DNS server"), subnet.settings?.dns_servers?.join(", ")), placeholder: t("Automatic") },
-      pools: textField(t("Address pools"), subnet.settings?.pools?.join(", ")),
-      dhcp: switchField("DHCP", subnet.settings?.dhcp ?? true),
-    },
-    command: (it) =>
-      on("subnet set", subnet, `--dns=${splitList(it.dns)}`, `--pools=${splitList(it.pools)}`, `--dhcp=${!!it.dhcp}`),
-    run: (it) =>
-      send("PATCH", `/v1/subnets/${subnet.id}`, {
-        settings: { dns_servers: splitList(it.dns), pools: splitList(it.pools), dhcp: !!it.dhcp },
-      } satisfies Api["SubnetChange"]),
-  })),
-  removal(subnet.range, t("This cannot be undone."), on("subnet delete", subnet), () =>
-    send("DELETE", `/v1/subnets/${subnet.id}`),
-  ),
+    read: `/v1/subnets/${subnet.id}`,
+    fields: ({ gateway, settings }) => ({
+      dns_servers: setting("--dns=%", {
+        ...listField(t("DNS server"), settings?.dns_servers),
+        placeholder: t("Automatic"),
+      }),
+      pools: setting("--pools=%", listField(t("Address pools"), settings?.pools)),
+      dhcp: setting("--dhcp=%", switchField("DHCP", settings?.dhcp ?? true)),
+      gateway: setting("--gateway=%", advanced(textField(t("Gateway"), gateway))),
+      default_route: setting(
+        "--default-route=%",
+        advanced(switchField(t("Default route"), settings?.default_route ?? true)),
+      ),
+      routes: setting("--routes=%", advanced(routesField(settings?.routes))),
+    }),
+    command: on("subnet set", subnet),
+    requests: ({ gateway, ...settings }) =>
+      call("PATCH", `/v1/subnets/${subnet.id}`, { gateway, settings } satisfies Api["SubnetChange"]),
+  }),
+  removing(subnet.range, on("subnet delete", subnet), call("DELETE", `/v1/subnets/${subnet.id}`)),
 ];
+
+const routerActions = (router: Router) => [
+  editing<Router, Api["RouterSettings"] & { way_out: boolean }>(t("Edit"), {
+    title: `${t("Router")}: ${router.name}`,
+    read: `/v1/routers/${router.id}`,
+    fields: ({ way_out, settings }) => ({
+      way_out: switchField(t("Reaches outside the city"), way_out),
+      routes: routesField(settings?.routes),
+      enabled: advanced(switchField(t("Enabled"), settings?.enabled ?? true)),
+    }),
+    // `router set` has no option for the way out.
+    command: ({ way_out, routes, enabled }) =>
+      way_out === undefined &&
+      on("router set", router, !!routes && `--routes=${routes}`, enabled !== undefined && `--enabled=${enabled}`),
+    requests: ({ way_out, ...settings }) =>
+      call("PATCH", `/v1/routers/${router.id}`, { way_out, settings } satisfies Api["RouterChange"]),
+  }),
+  router.networks.length === 0 &&
+    removing(router.name, on("router delete", router), call("DELETE", `/v1/routers/${router.id}`)),
+];
+
+const Ports = ({ item }: { item: Network }) => (
+  <ListPanel
+    title={t("Ports")}
+    from={useMatching<Api["PortResource"]>(
+      url("/v1/ports", { project: item.project?.id }),
+      (it) => it.network.id === item.id,
+    )}
+    columns={[
+      [t("Name"), (it) => it.name],
+      [t("VM"), (it) => <Link to="vms" item={it.vm} />],
+      [t("Addresses"), (it) => <Codes of={it.addresses} />],
+      [t("Shared addresses"), (it) => <Codes of={it.settings?.address_pairs ?? []} />],
+    ]}
+    rowActions={may.change(item) && ((it) => [editPort(it)])}
+  />
+);
 
 function Subnets({ item }: { item: Network }) {
   const project = item.project?.id;
@@ -47,7 +96,7 @@ function Subnets({ item }: { item: Network }) {
       option("--range", it.range),
       inProject(project),
     ],
-    run: (it) => send("POST", "/v1/subnets", { ...it, project, network: item.id } satisfies Api["SubnetCreate"]),
+    requests: (it) => call("POST", "/v1/subnets", { ...it, project, network: item.id } satisfies Api["SubnetCreate"]),
   }));
   return (
     <ListPanel
@@ -69,28 +118,20 @@ function Routers({ project }: { project?: string }) {
     title: t("Create a router"),
     fields: { name: nameField(), out: switchField(t("Reaches outside the city"), true) },
     command: (it) => ["router", "create", it.name, !it.out && "--no-way-out", inProject(project)],
-    run: ({ name, out }) =>
-      send("POST", "/v1/routers", { name, project, no_way_out: !out } satisfies Api["RouterCreate"]),
+    requests: ({ name, out }) =>
+      call("POST", "/v1/routers", { name, project, no_way_out: !out } satisfies Api["RouterCreate"]),
   }));
   return (
     <ListPanel
       title={t("The project's routers")}
       actions={[may.write(project) && add]}
-      from={useItems<Api["RouterResource"]>(url("/v1/routers", { project }))}
+      from={useItems<Router>(url("/v1/routers", { project }))}
       columns={[
         [t("Name"), (it) => it.name],
         [t("Networks"), (it) => <Links to="networks" items={it.networks} />],
         [t("Reaches outside the city"), (it) => yesOrNo(it.way_out)],
       ]}
-      rowActions={
-        may.write(project) &&
-        ((it) => [
-          it.networks.length === 0 &&
-            removal(it.name, t("This cannot be undone."), on("router delete", it), () =>
-              send("DELETE", `/v1/routers/${it.id}`),
-            ),
-        ])
-      }
+      rowActions={may.write(project) && routerActions}
     />
   );
 }
@@ -98,13 +139,13 @@ function Routers({ project }: { project?: string }) {
 function Egress({ project }: { project?: string }) {
   const path = url("/v1/network-egress", { project });
   const { data, error } = useGet<Api["Egress"]>(path);
-  const change = (body: Api["EgressChange"]) => send("PATCH", path, body);
+  const change = (body: Api["EgressChange"]) => call("PATCH", path, body);
   const add = action(t("Allow a destination"), () => ({
     title: t("Allow a destination"),
     manual: "operating/networks/reaching-the-servers-network",
-    fields: { range: { label: t("Address"), placeholder: "192.168.1.10" }, ...trafficFields() },
+    fields: { range: { label: t("Address"), placeholder: "192.168.1.10", apiName: "to" }, ...trafficFields() },
     command: (it) => ["network", "allow", it.range, trafficOf(it), inProject(project)],
-    run: (it) => change({ allow: trafficOf(it).map((protocol) => ({ to: it.range, protocol })) }),
+    requests: (it) => change({ allow: trafficOf(it).map((protocol) => ({ to: it.range, protocol })) }),
   }));
   return (
     <ListPanel
@@ -118,12 +159,7 @@ function Egress({ project }: { project?: string }) {
       rowActions={
         may.administer() &&
         ((it) => [
-          removal(
-            it.to,
-            t("Its connections are cut."),
-            ["network", "revoke", it.to, it.protocol, inProject(project)],
-            () => change({ revoke: [it] }),
-          ),
+          removing(it.to, ["network", "revoke", it.to, it.protocol, inProject(project)], change({ revoke: [it] })),
         ])
       }
     />
@@ -133,6 +169,7 @@ function Egress({ project }: { project?: string }) {
 export const Routing = ({ item }: { item: Network }) => (
   <>
     <Subnets item={item} />
+    <Ports item={item} />
     <Routers project={item.project?.id} />
     <Egress project={item.project?.id} />
   </>

@@ -1,12 +1,14 @@
 // Networks, with their diagram and the trace of a connection.
 import { useState } from "preact/hooks";
 import { may } from "../api/access";
-import { asApiError, get, send, url } from "../api/client";
+import { asApiError, call, get, url } from "../api/client";
 import { useGet, useItems } from "../api/hooks";
 import type { Api, Database, Network, Volume } from "../api/types";
-import { commandLine, inProject, option, splitList } from "../forms/command";
+import { commandLine, inProject, on, option, splitList } from "../forms/command";
 import { deletion, type Place } from "../forms/common";
+import { editing, setting } from "../forms/edit";
 import { action, advanced, destructive, nameField, objectField, orNone, projectField, thenOpen } from "../forms/model";
+import { switchField } from "../forms/settings";
 import { t } from "../i18n";
 import { word } from "../i18n/words";
 import { eventsTab } from "../ui/Events";
@@ -18,7 +20,7 @@ import { Codes, Labelled, Link, Phase, Section } from "../ui/parts";
 const NETWORKS: Place = { path: "networks", noun: "network" };
 
 const changeRouter = (router: string, project: string | undefined, body: Api["RouterChange"]) =>
-  send("PATCH", url(`/v1/routers/${encodeURIComponent(router)}`, { project }), body);
+  call("PATCH", url(`/v1/routers/${encodeURIComponent(router)}`, { project }), body);
 
 const createNetwork = () =>
   may.write() &&
@@ -28,12 +30,10 @@ const createNetwork = () =>
       name: nameField(),
       project: projectField(),
       range: { label: t("Address range"), initial: "10.20.0.0/24" },
-      router: {
-        ...orNone(objectField(t("Router"), "/v1/routers")),
-        hint: t("Without a router, its VMs reach only each other."),
-      },
+      router: orNone(objectField(t("Router"), "/v1/routers")),
       external: advanced({
         ...orNone(objectField(t("External network"), "/v1/external-networks", "")),
+        apiName: "external_network",
         hint: t("For administrators: its VMs become hosts of that LAN. It then needs address pools and no router."),
       }),
       pools: advanced({
@@ -52,26 +52,23 @@ const createNetwork = () =>
       option("--pools", splitList(it.pools).join(",")),
       inProject(it.project),
     ],
-    async run({ name, project, range, router, external, pools }) {
-      const network = { name, project, external_network: external || undefined } satisfies Api["NetworkCreate"];
-      const { id } = await send<Network>("POST", "/v1/networks", network);
-      const settings = pools ? { pools: splitList(pools) } : undefined;
-      try {
-        await send("POST", "/v1/subnets", {
-          name,
-          project,
-          range,
-          network: id,
-          settings,
-        } satisfies Api["SubnetCreate"]);
-        if (router) await changeRouter(router, project, { connect: [id] });
-      } catch (error) {
-        // Half a network would be in the way of the next attempt.
-        await send("DELETE", `/v1/networks/${id}`).catch(() => undefined);
-        throw error;
-      }
-      return thenOpen("networks", id);
-    },
+    // Later requests name the network, because its id is not known yet.
+    requests: ({ name, project, range, router, external, pools }) => [
+      call("POST", "/v1/networks", {
+        name,
+        project,
+        external_network: external || undefined,
+      } satisfies Api["NetworkCreate"]),
+      call("POST", "/v1/subnets", {
+        name,
+        project,
+        range,
+        network: name,
+        settings: pools ? { pools: splitList(pools) } : undefined,
+      } satisfies Api["SubnetCreate"]),
+      !!router && changeRouter(router, project, { connect: [name] }),
+    ],
+    done: (made: Network) => thenOpen("networks", made.id),
   }));
 
 function routing(network: Network) {
@@ -81,43 +78,32 @@ function routing(network: Network) {
   if (router) {
     return destructive(t("Disconnect from the router"), () => ({
       title: `${t("Disconnect from the router")}: ${network.name}`,
-      loses: () => t("Without a router, its VMs reach only each other."),
       command: () => command("disconnect", router.name),
-      run: () => changeRouter(router.id, project, { disconnect: [network.id] }),
+      requests: () => changeRouter(router.id, project, { disconnect: [network.id] }),
     }));
   }
   return action(t("Connect to a router"), () => ({
     title: `${t("Connect to a router")}: ${network.name}`,
     fields: { router: objectField(t("Router"), "/v1/routers", project) },
     command: (it) => command("connect", it.router),
-    run: (it) => changeRouter(it.router, project, { connect: [network.id] }),
+    requests: (it) => changeRouter(it.router, project, { connect: [network.id] }),
   }));
 }
 
-function addressPairs(network: Network) {
-  const project = network.project?.id;
-  return action(t("Set shared addresses"), () => ({
-    title: `${t("Set shared addresses")}: ${network.name}`,
-    intro: t("A VM may use these addresses besides its own. For keepalived, give the same one to two VMs."),
-    fields: {
-      port: {
-        label: t("Port"),
-        type: "select",
-        source: {
-          path: () => url("/v1/ports", { project }),
-          choice: (it: Api["PortResource"]) =>
-            it.network.id === network.id && { value: it.name, text: `${it.name} (${it.addresses.join(", ")})` },
-        },
-      },
-      pairs: { label: t("Address"), optional: true },
-    },
-    command: (it) => ["port", "set", it.port, `--address-pairs=${splitList(it.pairs).join(",")}`, inProject(project)],
-    run: (it) =>
-      send("PATCH", url(`/v1/ports/${encodeURIComponent(it.port)}`, { project }), {
-        settings: { address_pairs: splitList(it.pairs) },
-      } satisfies Api["PortChange"]),
-  }));
-}
+const edit = (network: Network) =>
+  editing<Network, Api["NetworkSettings"]>(t("Edit"), {
+    title: `${t("Edit")}: ${network.name}`,
+    read: `/v1/networks/${network.id}`,
+    fields: ({ settings }) => ({
+      enabled: setting("--enabled=%", switchField(t("Enabled"), settings?.enabled ?? true)),
+      port_security: setting(
+        "--port-security=%",
+        switchField(t("New ports have a firewall"), settings?.port_security ?? true),
+      ),
+    }),
+    command: on("network set", network),
+    requests: (settings) => call("PATCH", `/v1/networks/${network.id}`, { settings } satisfies Api["NetworkChange"]),
+  });
 
 /** A picture stays readable up to this many boxes. */
 const BOXES_MAX = 48;
@@ -125,9 +111,9 @@ const BOXES_MAX = 48;
 function useAttached(network: Network) {
   const list = (path: string) => url(`/v1/${path}`, { project: network.project?.id });
   const ports = useItems<Api["PortResource"]>(list("ports"));
-  const databases = useItems<Database>(list("databases")).data ?? [];
-  const volumes = useItems<Volume>(list("volumes")).data ?? [];
-  const apps = useItems<Api["AppResource"]>(list("apps")).data ?? [];
+  const databases = useItems<Database>(list("databases"));
+  const volumes = useItems<Volume>(list("volumes"));
+  const apps = useItems<Api["AppResource"]>(list("apps"));
   const isHere = (it?: Api["Reference"] | null) => it?.id === network.id;
   const box = (
     kind: string,
@@ -135,23 +121,28 @@ function useAttached(network: Network) {
     addresses: (string | null | undefined)[],
     outside?: string | null,
   ) => ({ kind, item, addresses, outside });
-  const data = ports.data && [
-    ...ports.data.flatMap((it) =>
-      isHere(it.network) && it.vm ? [box("vm", it.vm, it.addresses, it.floating_ip)] : [],
-    ),
-    ...apps
-      .filter((it) => isHere(it.network))
-      .map((it) =>
-        box(
-          "app",
-          it,
-          it.instances.flatMap((instance) => instance.addresses),
-        ),
+  const data = ports.data &&
+    apps.data &&
+    databases.data &&
+    volumes.data && [
+      ...ports.data.flatMap((it) =>
+        isHere(it.network) && it.vm ? [box("vm", it.vm, it.addresses, it.floating_ip)] : [],
       ),
-    ...databases.filter((it) => isHere(it.network)).map((it) => box("database", it, it.addresses, it.public?.address)),
-    ...volumes.filter((it) => isHere(it.share?.network)).map((it) => box("share", it, [it.share?.address])),
-  ];
-  return { data, error: ports.error };
+      ...apps.data
+        .filter((it) => isHere(it.network))
+        .map((it) =>
+          box(
+            "app",
+            it,
+            it.instances.flatMap((instance) => instance.addresses),
+          ),
+        ),
+      ...databases.data
+        .filter((it) => isHere(it.network))
+        .map((it) => box("database", it, it.addresses, it.public?.address)),
+      ...volumes.data.filter((it) => isHere(it.share?.network)).map((it) => box("share", it, [it.share?.address])),
+    ];
+  return { data, error: ports.error ?? apps.error ?? databases.error ?? volumes.error };
 }
 
 function Diagram({ item }: { item: Network }) {
@@ -312,7 +303,7 @@ export const networks = screenOf<Network>({
   owner: "project",
   create: createNetwork,
   actions: (it) => [
-    may.change(it) && it.ports > 0 && addressPairs(it),
+    may.change(it) && edit(it),
     may.change(it) && !it.external_network && routing(it),
     may.change(it) && deletion(NETWORKS, it),
   ],

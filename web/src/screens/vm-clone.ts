@@ -3,7 +3,7 @@ import { url } from "../api/client";
 import { scan } from "../api/hooks";
 import type { Api } from "../api/types";
 import { action, nameField, thenOpen } from "../forms/model";
-import { operate } from "../forms/operation";
+import { operation } from "../forms/operation";
 import { t } from "../i18n";
 import { localInput } from "../i18n/format";
 
@@ -12,7 +12,7 @@ type Vm = Api["Vm"];
 export const snapshotName = () => localInput(Date.now()).replace("T", "-").replaceAll(":", "");
 
 /** The same size, hardware, networks and security groups, with new addresses. */
-async function likeness(vm: Vm, name: string): Promise<Api["VmCreate"]> {
+async function likeness(vm: Vm): Promise<Omit<Api["VmCreate"], "name">> {
   const project = vm.project.id;
   const cards = await scan<Api["PortResource"]>(
     url("/v1/ports", { project }),
@@ -26,7 +26,7 @@ async function likeness(vm: Vm, name: string): Promise<Api["VmCreate"]> {
   }));
   const { firmware, disk_bus, nic_model, clock, secure_boot, tpm } = vm.hardware ?? {};
   const hardware = { firmware, disk_bus, nic_model, clock, secure_boot, tpm };
-  return { name, project, image: "", flavor: vm.flavor, zone: vm.zone, power: "stopped", ports, hardware };
+  return { project, image: "", flavor: vm.flavor, zone: vm.zone, power: "stopped", ports, hardware };
 }
 
 export const cloneVm = (vm: Vm) =>
@@ -36,11 +36,17 @@ export const cloneVm = (vm: Vm) =>
     intro: t(
       "The clone is made from a new snapshot of all disks. It has new addresses and no TPM keys, and stays off until you start it.",
     ),
-    fields: { name: nameField(`${vm.name}-clone`) },
     command: () => false,
-    async run({ name }, context) {
-      const body: Api["VmImport"] = { vm: await likeness(vm, name), disks: [], clone_of: vm.id };
-      const { response } = await operate<Api["VmImported"]>("/v1/vm-imports", body, context);
-      return thenOpen("vms", response.vm?.id ?? "");
+    requests: () => [],
+    // The request depends on the VM's cards.
+    async load() {
+      const like = await likeness(vm);
+      return {
+        fields: { name: nameField(`${vm.name}-clone`) },
+        command: () => false,
+        requests: ({ name = "" }) =>
+          operation("/v1/vm-imports", { vm: { ...like, name }, disks: [], clone_of: vm.id } satisfies Api["VmImport"]),
+      };
     },
+    done: (made: Api["VmImported"]) => thenOpen("vms", made.vm?.id ?? ""),
   }));

@@ -1,6 +1,6 @@
 // A VM's disks.
 import { may } from "../api/access";
-import { send, url } from "../api/client";
+import { call, url } from "../api/client";
 import type { Api, Volume } from "../api/types";
 import { gibToMib, inProject, option, size } from "../forms/command";
 import { action, nameField, sizeField } from "../forms/model";
@@ -29,8 +29,8 @@ const add = (vm: Vm) =>
       option("--vm", vm.name),
       inProject(vm.project.id),
     ],
-    run: (it) =>
-      send("POST", "/v1/volumes", {
+    requests: (it) =>
+      call("POST", "/v1/volumes", {
         name: it.name,
         project: vm.project.id,
         size_mib: gibToMib(it.size),
@@ -53,7 +53,7 @@ const attach = ({ id, name, project }: Vm) =>
       },
     },
     command: (it) => ["volume", "attach", it.volume, name, inProject(project.id)],
-    run: (it) => send("PATCH", url(`/v1/volumes/${it.volume}`, { project: project.id }), { vm: id }),
+    requests: (it) => call("PATCH", url(`/v1/volumes/${it.volume}`, { project: project.id }), { vm: id }),
   }));
 
 export const VmDisks = ({ item }: { item: Vm }) => (

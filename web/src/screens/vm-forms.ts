@@ -1,9 +1,10 @@
 // What can be done with a VM.
 import { may } from "../api/access";
-import { send, url } from "../api/client";
+import { call, url } from "../api/client";
 import type { Api, Volume } from "../api/types";
 import { gibToMib, inProject, on, option, size, splitList } from "../forms/command";
 import { lifecycle, type Place, pathOf } from "../forms/common";
+import { editing } from "../forms/edit";
 import {
   action,
   advanced,
@@ -20,10 +21,10 @@ import {
   thenOpen,
   type Values,
 } from "../forms/model";
-import { operate } from "../forms/operation";
-import { base64, secretField, textField } from "../forms/settings";
+import { operation } from "../forms/operation";
+import { secretField, textField } from "../forms/settings";
 import { t } from "../i18n";
-import { dateTime, mib } from "../i18n/format";
+import { mib } from "../i18n/format";
 import { allowOption, fitsAllowOption, readRules, rulesField } from "./firewall-rules";
 import { cloneVm, snapshotName } from "./vm-clone";
 import { advancedHardware, cdFields, hardwareChange, hardwareFields, hardwareOptions } from "./vm-hardware";
@@ -50,13 +51,13 @@ const flavorField = (preferred: string): Field => ({
 /** Marks an ISO image among the choices. No name has a colon. */
 const ISO = "iso:";
 
-export const imageField = (kinds: "disks" | "disks and installers" = "disks"): Field => ({
+export const imageField = (kinds: "disks" | "disks and installers" = "disks", project?: string): Field => ({
   label: t("Image"),
   type: "select",
   source: {
     path: () => "/v1/images",
     choice(it: Api["Image"], values) {
-      if (it.visibility !== "public" && it.project.id !== values.project) return false;
+      if (it.visibility !== "public" && it.project.id !== (project ?? values.project)) return false;
       // The project's own images include its snapshots, which make a poor default.
       if (!it.is_iso) return { value: it.name, text: it.name, rank: it.visibility === "public" ? -1 : 0 };
       const text = t("{name} (install on a blank disk)", { name: it.name });
@@ -92,13 +93,16 @@ function portsOf({ network, address, port }: Values<"network" | "address" | "por
   return [...(port ? [{ port }] : []), ...created];
 }
 
+const base64 = (text: string) =>
+  btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(""));
+
 const newVmFields = () => ({
   name: nameField(),
   project: projectField(),
   image: imageField("disks and installers"),
   flavor: flavorField("small"),
   ...section(t("First start"), {
-    keypair: orNone(objectField(t("SSH key"), "/v1/keypairs")),
+    keypair: { ...orNone(objectField(t("SSH key"), "/v1/keypairs")), apiName: "keypairs" },
     root_password: secretField(
       t("Password of root"),
       t("For the screen and the serial console. The image needs cloud-init."),
@@ -112,12 +116,12 @@ const newVmFields = () => ({
   }),
   ...section(t("Disks"), {
     disk: { ...sizeField(t("Disk"), 0, "disk_mib"), initial: "", optional: true, hint: t("Empty: as its size says.") },
-    volume: unattachedField(t("Existing volume"), "/v1/volumes"),
+    volume: { ...unattachedField(t("Existing volume"), "/v1/volumes"), apiName: "volumes" },
   }),
   ...section(t("Network"), {
     network: orNone(objectField(t("Network"), "/v1/networks"), t("Default")),
     ...reachFields(),
-    address: advanced(textField(t("Address"))),
+    address: advanced({ ...textField(t("Address")), apiName: "addresses" }),
     port: advanced(unattachedField(t("Existing port"), "/v1/ports")),
   }),
   ...section(t("Hardware"), advancedHardware()),
@@ -152,8 +156,8 @@ export const createVm = () =>
         ],
         [option("--disk-size", it.disk && size(gibToMib(it.disk))), inProject(it.project)],
       ],
-    async run({ name, project, flavor, ...it }) {
-      const vm = await send<Vm>("POST", "/v1/vms", {
+    requests: ({ name, project, flavor, ...it }) =>
+      call("POST", "/v1/vms", {
         name,
         project,
         ...newVm(it),
@@ -162,39 +166,40 @@ export const createVm = () =>
         public: it.public !== "",
         allow: readRules(it.allow),
         root_password: it.root_password || undefined,
-        user_data_base64: it.user_data ? await base64(new Blob([it.user_data])) : undefined,
+        user_data_base64: it.user_data ? base64(it.user_data) : undefined,
         ports: portsOf(it),
         volumes: it.volume ? [{ volume: it.volume }] : [],
         disk_mib: it.disk ? gibToMib(it.disk) : undefined,
-      } satisfies Api["VmCreate"]);
-      return thenOpen("vms", vm.id);
-    },
+      } satisfies Api["VmCreate"]),
+    done: (vm: Vm) => thenOpen("vms", vm.id),
   }));
 
-function power(vm: Vm, verb: "start" | "stop" | "reboot", label: string, intro?: string) {
+function power(vm: Vm, verb: "start" | "stop" | "reboot", label: string) {
   return action(label, () => ({
     title: `${label}: ${vm.name}`,
-    intro,
     command: () => on(`vm ${verb}`, vm),
-    run: () => send("POST", `${pathOf(VMS, vm)}/${verb}`),
+    requests: () => call("POST", `${pathOf(VMS, vm)}/${verb}`),
   }));
 }
 
-const act = (vm: Vm, body: Api["VmAction"]) => send("POST", `${pathOf(VMS, vm)}/actions`, body);
+const act = (vm: Vm, body: Api["VmAction"]) => call("POST", `${pathOf(VMS, vm)}/actions`, body);
 
 const force = (vm: Vm, label: string, kind: Api["VmActionKind"], command: string) =>
   destructive(label, () => ({
     title: `${label}: ${vm.name}`,
-    loses: () => t("As in a power cut, the VM loses what it has not written to its disks."),
     command: () => on(command, vm),
-    run: () => act(vm, { action: kind }),
+    requests: () => act(vm, { action: kind }),
   }));
 
-const release = (vm: Vm, label: string, kind: "unpause" | "unlock") =>
+const control = (
+  vm: Vm,
+  label: string,
+  kind: "pause" | "unpause" | "lock" | "unlock" | "confirm_resize" | "revert_resize",
+) =>
   action(label, () => ({
     title: `${label}: ${vm.name}`,
-    command: () => on(`vm ${kind}`, vm),
-    run: () => act(vm, { action: kind }),
+    command: () => on(`vm ${kind.replace("_", "-")}`, vm),
+    requests: () => act(vm, { action: kind }),
   }));
 
 const cancelMigration = (vm: Vm) =>
@@ -202,34 +207,76 @@ const cancelMigration = (vm: Vm) =>
   action(t("Cancel the migration"), () => ({
     title: `${t("Cancel the migration")}: ${vm.name}`,
     command: () => on("vm migrate", vm, "--cancel"),
-    run: () => send("DELETE", `${pathOf(VMS, vm)}/migration`),
+    requests: () => call("DELETE", `${pathOf(VMS, vm)}/migration`),
   }));
 
-const change = (vm: Vm, body: Api["VmChange"]) => send("PATCH", pathOf(VMS, vm), body);
+const change = (vm: Vm, body: Api["VmChange"]) => call("PATCH", pathOf(VMS, vm), body);
+
+const resize = (vm: Vm) =>
+  editing<Vm, { flavor: string }>(t("Resize"), {
+    title: `${t("Resize")}: ${vm.name}`,
+    verb: t("Resize"),
+    read: pathOf(VMS, vm),
+    fields: (now) => ({ flavor: { ...flavorField(now.flavor), initial: now.flavor } }),
+    command: ({ flavor }) => on("vm resize", vm, option("--flavor", flavor)),
+    requests: (changed) => change(vm, changed),
+  });
+
+const rebuild = (vm: Vm) =>
+  destructive(t("Rebuild from an image"), () => ({
+    title: `${t("Rebuild from an image")}: ${vm.name}`,
+    fields: { image: { ...imageField("disks", vm.project.id), initial: vm.image.name } },
+    command: ({ image }) => on("vm rebuild", vm, option("--image", image)),
+    requests: ({ image }) => act(vm, { action: "rebuild", image }),
+  }));
+
+const changeTimeout = (vm: Vm) =>
+  editing<Vm, { shutdown_timeout_s: number | null }>(t("Change the shutdown timeout"), {
+    title: `${t("Change the shutdown timeout")}: ${vm.name}`,
+    read: pathOf(VMS, vm),
+    fields: (now) => ({
+      shutdown_timeout_s: {
+        ...textField(t("Seconds until it is powered off"), String(now.shutdown_timeout_s ?? "")),
+        type: "number",
+        placeholder: t("Default"),
+      },
+    }),
+    command: ({ shutdown_timeout_s: seconds }) =>
+      on("vm shutdown-timeout", vm, seconds === null ? "default" : `${seconds}s`),
+    requests: (changed) => act(vm, { action: "set_shutdown_timeout", ...changed }),
+  });
+
+const rename = (vm: Vm) =>
+  editing<Vm, { name: string }>(t("Rename"), {
+    title: `${t("Rename")}: ${vm.name}`,
+    read: pathOf(VMS, vm),
+    fields: (now) => ({ name: nameField(now.name) }),
+    command: ({ name }, now) => on("vm rename", now, name),
+    requests: (changed) => change(vm, changed),
+  });
 
 const changeHardware = (vm: Vm) =>
-  action(t("Change the hardware"), () => ({
+  editing<Vm, Api["HardwareChange"]>(t("Change the hardware"), {
     title: `${t("Change the hardware")}: ${vm.name}`,
-    intro: t("Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start."),
-    fields: hardwareFields(vm.hardware),
-    command: (it) => on("vm hardware", vm, hardwareOptions(hardwareChange(it, vm.hardware))),
-    run: (it) => change(vm, { hardware: hardwareChange(it, vm.hardware) }),
-  }));
+    read: pathOf(VMS, vm),
+    fields: (now) => hardwareFields(now.hardware),
+    command: (hardware) => on("vm hardware", vm, hardwareOptions(hardware)),
+    requests: (hardware) => change(vm, { hardware }),
+  });
 
 const changeCd = (vm: Vm) =>
-  action(t("Change the CD"), () => ({
+  editing<Vm, Api["HardwareChange"]>(t("Change the CD"), {
     title: `${t("Change the CD")}: ${vm.name}`,
-    intro: vm.hardware?.cd_drive ? undefined : t("The VM gets a CD drive at its next start."),
-    fields: cdFields(vm.project.id, vm.hardware),
-    command: ({ cdrom, first }) =>
-      cdrom ? on("vm hardware", vm, option("--cdrom", cdrom), "--boot", first ? "cdrom" : "disk") : on("vm eject", vm),
-    run: ({ cdrom, first }) => change(vm, { hardware: cdrom ? { cdrom, boot: first ? "cdrom" : "disk" } : { cdrom } }),
-  }));
+    read: pathOf(VMS, vm),
+    fields: (now) => cdFields(vm.project.id, now.hardware),
+    command: (hardware) =>
+      hardware.cdrom === "" ? !hardware.boot && on("vm eject", vm) : on("vm hardware", vm, hardwareOptions(hardware)),
+    requests: (hardware) => change(vm, { hardware }),
+  });
 
 const migrate = (vm: Vm) =>
   action(t("Migrate"), () => ({
     title: `${t("Migrate")}: ${vm.name}`,
-    intro: t("The VM moves to another server while it runs. It pauses for a moment."),
     fields: {
       to: orNone(
         {
@@ -245,7 +292,8 @@ const migrate = (vm: Vm) =>
       ),
     },
     command: ({ to }) => on("vm migrate", vm, option("--to", to)),
-    run: ({ to }) => send("POST", `${pathOf(VMS, vm)}/migration`, { to: to || undefined } satisfies Api["VmMigrate"]),
+    requests: ({ to }) =>
+      call("POST", `${pathOf(VMS, vm)}/migration`, { to: to || undefined } satisfies Api["VmMigrate"]),
   }));
 
 export function migrationSummary({ migration }: Vm) {
@@ -258,34 +306,25 @@ export function migrationSummary({ migration }: Vm) {
 
 export function vmActions(vm: Vm) {
   if (!may.change(vm)) return [];
-  const interrupts = t("Its services are unavailable until it has started again. Its disks stay.");
+  if (vm.locked) return [control(vm, t("Unlock"), "unlock")];
   const isOff = vm.power === "stopped" || vm.phase === "stopped";
   return [
-    isOff ? power(vm, "start", t("Start")) : power(vm, "stop", t("Stop"), interrupts),
-    !isOff && power(vm, "reboot", t("Restart"), interrupts),
-    action(t("Resize"), () => ({
-      title: `${t("Resize")}: ${vm.name}`,
-      intro: t(
-        "A running VM gets its new processors and memory at its next start. If the size has a larger disk, the disk grows immediately, and can never shrink again.",
-      ),
-      fields: { flavor: flavorField(vm.flavor) },
-      command: ({ flavor }) => on("vm resize", vm, option("--flavor", flavor)),
-      run: ({ flavor }) => change(vm, { flavor }),
-    })),
+    isOff ? power(vm, "start", t("Start")) : power(vm, "stop", t("Stop")),
+    !isOff && power(vm, "reboot", t("Restart")),
+    resize(vm),
+    !!vm.resized_from && control(vm, t("Keep the new size"), "confirm_resize"),
+    !!vm.resized_from && control(vm, t("Return to the former size"), "revert_resize"),
     vm.phase !== "stopped" && force(vm, t("Power off"), "power_off", "vm stop --force"),
     !isOff && force(vm, t("Force a restart"), "hard_reboot", "vm reboot --hard"),
-    vm.paused && release(vm, t("Resume"), "unpause"),
-    vm.locked && release(vm, t("Unlock"), "unlock"),
+    vm.paused ? control(vm, t("Resume"), "unpause") : vm.phase === "running" && control(vm, t("Pause"), "pause"),
+    control(vm, t("Lock"), "lock"),
     !!vm.volumes?.length && cloneVm(vm),
     may.operate() && vm.phase === "running" && (cancelMigration(vm) || migrate(vm)),
     changeHardware(vm),
     changeCd(vm),
-    action(t("Rename"), () => ({
-      title: `${t("Rename")}: ${vm.name}`,
-      fields: { name: nameField(vm.name) },
-      command: ({ name }) => on("vm rename", vm, name),
-      run: ({ name }) => change(vm, { name }),
-    })),
+    changeTimeout(vm),
+    rename(vm),
+    rebuild(vm),
     ...lifecycle(VMS, vm, vm.volumes?.length ? "trash" : "final"),
   ];
 }
@@ -296,16 +335,14 @@ export const takeSnapshot = (vm: Vm) =>
     title: `${t("Take a snapshot")}: ${vm.name}`,
     fields: { name: nameField(snapshotName()) },
     command: ({ name }) => on("vm snapshot", vm, name),
-    run: ({ name }, context) =>
-      operate(`${pathOf(VMS, vm)}/snapshots`, { name } satisfies Api["VmSnapshotCreate"], context),
+    requests: ({ name }) => operation(`${pathOf(VMS, vm)}/snapshots`, { name } satisfies Api["VmSnapshotCreate"]),
   }));
 
 export const deleteSnapshot = (vm: Vm, { name }: Api["VmSnapshot"]) =>
   destructive(t("Delete"), () => ({
     title: t("Delete {name}", { name }),
-    loses: () => t("The VM can no longer return to this snapshot. Its disks stay."),
     command: () => on("vm delete-snapshot", vm, name),
-    run: () => send("DELETE", `${pathOf(VMS, vm)}/snapshots/${name}`),
+    requests: () => call("DELETE", `${pathOf(VMS, vm)}/snapshots/${name}`),
   }));
 
 export const revert = (vm: Vm, snapshot: Api["VmSnapshot"]) =>
@@ -313,13 +350,6 @@ export const revert = (vm: Vm, snapshot: Api["VmSnapshot"]) =>
   snapshot.complete &&
   destructive(t("Revert"), () => ({
     title: `${t("Revert")}: ${vm.name}`,
-    intro: t("The VM has to be stopped."),
-    loses: () =>
-      t(
-        "Its disks return to {time}. Their present contents become a snapshot, which lasts as long as an entry of the project's trash.",
-        { time: dateTime(snapshot.taken_at) },
-      ),
-    confirm: () => vm.name,
     command: () => on("vm revert", vm, snapshot.name),
-    run: () => send("POST", `${pathOf(VMS, vm)}/revert`, { snapshot: snapshot.name } satisfies Api["VmRevert"]),
+    requests: () => call("POST", `${pathOf(VMS, vm)}/revert`, { snapshot: snapshot.name } satisfies Api["VmRevert"]),
   }));

@@ -1,7 +1,8 @@
 // The hardware profile of a VM: its fields, its options for scpctl, and its summary.
 import type { Api } from "../api/types";
 import { option, type Words } from "../forms/command";
-import { advanced, checkboxField, type Field, orNone, selectField, type Values } from "../forms/model";
+import { advanced, type Field, orNone, selectField, type Values } from "../forms/model";
+import { switchField } from "../forms/settings";
 import { t } from "../i18n";
 
 type Hardware = Api["Hardware"];
@@ -9,7 +10,6 @@ type Change = Api["HardwareChange"];
 
 const NAMES: Record<string, string> = { bios: "BIOS", uefi: "UEFI", virtio: "virtio", sata: "SATA", e1000e: "e1000e" };
 const named = (...values: string[]) => values.map((value) => ({ value, text: NAMES[value] ?? value }));
-const checked = (field: Field, isOn?: boolean): Field => ({ ...field, initial: isOn ? "on" : "" });
 
 /** The part of the hardware that forms edit. An empty firmware is that of the image. */
 export type Profile = typeof DEFAULTS;
@@ -27,8 +27,8 @@ export function hardwareFields(now?: Profile) {
     disk_bus: { ...selectField(t("Disk bus"), named("virtio", "sata"), now?.disk_bus), hint: withoutDrivers },
     nic_model: selectField(t("Network card"), named("virtio", "e1000e"), now?.nic_model),
     clock: selectField(t("Hardware clock"), clocks, now?.clock),
-    secure_boot: checked(checkboxField("Secure Boot"), now?.secure_boot),
-    tpm: checked(checkboxField("TPM 2.0", now?.tpm ? t("Removing it destroys its keys.") : undefined), now?.tpm),
+    secure_boot: switchField("Secure Boot", now?.secure_boot),
+    tpm: switchField("TPM 2.0", now?.tpm),
   };
 }
 
@@ -71,7 +71,10 @@ export const cdFields = (project: string, now?: Hardware) => ({
         (it.visibility === "public" || it.project.id === project) && { value: it.name, text: it.name },
     },
   },
-  first: checked(checkboxField(t("Boot from the CD first")), now?.boot === "cdrom"),
+  boot: {
+    ...switchField(t("Boot from the CD first"), now?.boot === "cdrom"),
+    parse: (text: string) => (text ? "cdrom" : "disk"),
+  },
 });
 
 export const hardwareSummary = (it: Profile) =>

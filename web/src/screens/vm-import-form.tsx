@@ -1,6 +1,6 @@
 // The form that imports an exported VM: a dry run, an image for each disk, and then the VM.
 import { may } from "../api/access";
-import { ApiError, asApiError, get, isUncertain, orderedUuid, send, url } from "../api/client";
+import { ApiError, asApiError, call, get, isUncertain, orderedUuid, send, url } from "../api/client";
 import type { Api, Page } from "../api/types";
 import { fileArgument, inProject, option, splitList, type Words } from "../forms/command";
 import {
@@ -113,7 +113,8 @@ async function createFlavor({ vcpus, memory_mib, disks }: Exported): Promise<str
   const name = `c${vcpus}-m${memory_mib}`;
   const { items } = await get<Page<Api["Flavor"]>>(url("/v1/flavors", { search: name }));
   const resources = { vcpus, memory_mib, disk_mib: disks[0]?.size_mib || 1 };
-  if (!items.some((it) => it.name === name))
+  const fits = (it: Api["Flavor"]) => it.resources.vcpus === vcpus && it.resources.memory_mib === memory_mib;
+  if (!items.some((it) => it.name === name && fits(it)))
     await send("POST", "/v1/flavors", { name, resources } satisfies Api["FlavorCreate"]);
   return name;
 }
@@ -151,11 +152,17 @@ async function provideImage(medium: Medium, name: string, project: string, { onP
 /** The last request of an import, and why its VM may not boot. */
 type Prepared = { request: Api["VmImport"]; obstacle?: string | null };
 
+/** The boot disk first. */
+function disksOf(source: Export, bootDisk: number) {
+  const all = source.vm.disks.map(({ size_mib }, at) => ({ size_mib, medium: source.disks[at] }));
+  all.unshift(...all.splice(bootDisk - 1, 1));
+  return all;
+}
+
 async function prepare(source: Export, vm: Api["VmCreate"], bootDisk: number, context: Context): Promise<Prepared> {
   const provide = (medium: Medium, suffix: string) =>
     provideImage(medium, `${vm.name}-${suffix}`, vm.project ?? "", context);
-  const all = source.vm.disks.map(({ size_mib }, at) => ({ size_mib, medium: source.disks[at] }));
-  all.unshift(...all.splice(bootDisk - 1, 1));
+  const all = disksOf(source, bootDisk);
   if (!all[0]?.medium && !source.cd) throw new Error(t("The boot disk is blank, and the export has no CD."));
   vm.flavor ||= await createFlavor(source.vm);
   const sizes = all.map(({ size_mib }) => ({ size_mib }));
@@ -186,7 +193,15 @@ function importer(source: Export, project: string) {
   // Cards are ordered by their ports' ids.
   const portIds = cardsOf(source.vm).map(orderedUuid).sort();
   const uncertain = new Map<string, Prepared>();
-  return async (it: Values, context: Context) => {
+  // A new size exists only after the submission.
+  const preview = (it: Values) =>
+    !!it.flavor &&
+    call("POST", "/v1/vm-imports", {
+      vm: newVm(source.vm, project, it as Answers, portIds),
+      disks: disksOf(source, Number(it.boot_disk || 1)).map(({ size_mib }) => ({ size_mib })),
+      dry_run: true,
+    } satisfies Api["VmImport"]);
+  const run = async (it: Values, context: Context) => {
     const answers = JSON.stringify(it);
     const vm = newVm(source.vm, project, it as Answers, portIds);
     const prepared = uncertain.get(answers) ?? (await prepare(source, vm, Number(it.boot_disk || 1), context));
@@ -196,13 +211,13 @@ function importer(source: Export, project: string) {
       throw error;
     });
   };
+  return { preview, run };
 }
 
 export const importVm = (source: Export, project: string, flavors: Api["Flavor"][]) =>
   action<string>(t("Import"), () => {
     const { vm } = source;
     const disks = source.disks.map((it, at) => ({ value: String(at + 1), text: `${at + 1}: ${it?.file.name ?? "–"}` }));
-    const hardware = advancedHardware(profileOf(vm));
     return {
       title: `${t("Import")}: ${source.name}`,
       intro: t("Shut the original down first, and keep this page open until the disks are uploaded."),
@@ -217,8 +232,7 @@ export const importVm = (source: Export, project: string, flavors: Api["Flavor"]
         }),
         ...section(t("Hardware"), {
           boot_disk: disks.length > 1 && advanced(selectField(t("Boot disk"), disks)),
-          ...hardware,
-          tpm: { ...hardware.tpm, hint: undefined },
+          ...advancedHardware(profileOf(vm)),
         }),
       },
       command: (it) =>
@@ -229,6 +243,6 @@ export const importVm = (source: Export, project: string, flavors: Api["Flavor"]
           [allowOption(it.allow), !!it.stopped && "--stopped"],
           [hardwareOptions(hardwareChange(it as Answers, profileOf(vm))), inProject(project)],
         ],
-      run: importer(source, project),
+      ...importer(source, project),
     };
   });

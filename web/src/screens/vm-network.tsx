@@ -1,15 +1,16 @@
 // A VM's network cards and its firewall.
 import { may } from "../api/access";
-import { send, url } from "../api/client";
+import { call, url } from "../api/client";
 import { useItems } from "../api/hooks";
 import type { Api } from "../api/types";
 import { inProject, on, option, splitList } from "../forms/command";
-import { action, advanced, nameField, objectField, readRows, rowsField } from "../forms/model";
+import { action, advanced, nameField, objectField } from "../forms/model";
 import { textField } from "../forms/settings";
 import { t } from "../i18n";
-import { ListPanel, removal, useMatching } from "../ui/Panel";
+import { ListPanel, removing, useMatching } from "../ui/Panel";
 import { Codes, Link, Links } from "../ui/parts";
-import { changeGroup, removeRule, ruleColumns, ruleFields, rulesOf, trafficOf } from "./firewall-rules";
+import { removeRule, ruleColumns, ruleFields, rulesOf, trafficOf } from "./firewall-rules";
+import { editPort, groupsField, hasFirewall, readGroups } from "./ports";
 
 type Vm = Api["Vm"];
 type Card = Api["PortResource"];
@@ -17,10 +18,7 @@ type Group = Api["SecurityGroupResource"];
 
 const useCards = (vm: Vm) =>
   useMatching<Card>(url("/v1/ports", { project: vm.project.id }), (it) => it.vm?.id === vm.id);
-const hasFirewall = (card: Card) => card.settings?.port_security !== false;
 const groupIds = (card: Card) => card.security_groups.map((it) => it.id);
-const setGroups = (card: Card, security_groups: string[]) =>
-  send("PATCH", `/v1/ports/${card.id}`, { security_groups } satisfies Api["PortChange"]);
 const nameFor = (vm: Vm) => `${vm.name.slice(0, 50)}-${crypto.randomUUID().slice(0, 4)}`;
 
 const addCard = (vm: Vm, cards: Card[]) =>
@@ -29,7 +27,7 @@ const addCard = (vm: Vm, cards: Card[]) =>
     fields: {
       network: objectField(t("Network"), "/v1/networks", vm.project.id),
       addresses: { ...textField(t("Address")), placeholder: t("Automatic") },
-      groups: groupsField(
+      security_groups: groupsField(
         vm.project.id,
         cards[0]?.security_groups.map((it) => it.name),
       ),
@@ -42,70 +40,43 @@ const addCard = (vm: Vm, cards: Card[]) =>
       option("--network", it.network),
       option("--vm", vm.name),
       splitList(it.addresses).map((one) => option("--address", one)),
-      readGroups(it.groups).map((one) => option("--security-group", one)),
+      readGroups(it.security_groups).map((one) => option("--security-group", one)),
       inProject(vm.project.id),
     ],
-    run: ({ name, network, ...it }) =>
-      send("POST", "/v1/ports", {
+    requests: ({ name, network, ...it }) =>
+      call("POST", "/v1/ports", {
         name,
         network,
         project: vm.project.id,
         vm: vm.id,
         addresses: splitList(it.addresses),
-        security_groups: readGroups(it.groups),
+        security_groups: readGroups(it.security_groups),
       } satisfies Api["PortCreate"]),
   }));
 
-const groupsField = (project?: string, names: string[] = []) =>
-  rowsField(
-    t("Security groups"),
-    t("Add a group"),
-    { group: objectField(t("Security group"), "/v1/security-groups", project) },
-    names.map((group) => ({ group })),
-  );
-const readGroups = (rows: string) => readRows<"group">(rows).map((it) => it.group);
-
 const cardActions = (card: Card) => [
-  hasFirewall(card) &&
-    action(t("Security groups"), () => ({
-      title: `${t("Security groups")}: ${card.name}`,
-      verb: t("Save"),
-      manual: "operating/networks/security-groups",
-      fields: {
-        groups: groupsField(
-          card.project?.id,
-          card.security_groups.map((it) => it.name),
-        ),
-      },
-      command: (it) => on("port set", card, `--security-groups=${readGroups(it.groups).join(",")}`),
-      run: (it) => setGroups(card, readGroups(it.groups)),
-    })),
-  removal(card.name, t("The VM loses this card, its addresses and its connections."), on("port delete", card), () =>
-    send("DELETE", `/v1/ports/${card.id}`),
-  ),
+  editPort(card),
+  removing(card.name, on("port delete", card), call("DELETE", `/v1/ports/${card.id}`)),
 ];
 
-const hasGroups = (card: Card) => card.security_groups.length > 0;
-
-const addOwnGroup = (vm: Vm, allow: Api["SecurityRule"][]) =>
-  send("POST", `/v1/vms/${vm.id}/actions`, { action: "add_own_group", allow } satisfies Api["VmAction"]);
-
-const addRule = (vm: Vm, own: Group | undefined) =>
+const addRule = (vm: Vm) =>
   action(t("Add a rule"), () => ({
     title: `${t("Add a rule")}: ${vm.name}`,
-    intro: t("The rule applies only to this VM."),
     fields: ruleFields(),
-    command: (it) => !!own && on("security-group allow", own, trafficOf(it), option("--from", it.from)),
-    run: (it) => (own ? changeGroup(own, { add: rulesOf(it) }) : addOwnGroup(vm, rulesOf(it))),
+    command: (it) =>
+      !!vm.own_security_group &&
+      on("security-group allow", { ...vm, ...vm.own_security_group }, trafficOf(it), option("--from", it.from)),
+    requests: (it) =>
+      call("POST", `/v1/vms/${vm.id}/actions`, {
+        action: "add_own_group",
+        allow: rulesOf(it),
+      } satisfies Api["VmAction"]),
   }));
 
 function Firewall({ vm, cards }: { vm: Vm; cards: Card[] }) {
   const { data, error } = useItems<Group>(url("/v1/security-groups", { project: vm.project.id }));
-  const uses = (group: Group) => cards.filter((it) => groupIds(it).includes(group.id)).length;
-  const groups = data?.filter(uses);
-  const isOwn = (group: Group) => group.vm?.id === vm.id;
-  const targets = cards.some(hasGroups) ? cards.filter(hasGroups) : cards;
-  const own = groups?.find((it) => isOwn(it) && uses(it) === targets.length);
+  const groups = data?.filter((group) => cards.some((it) => groupIds(it).includes(group.id)));
+  const isOwn = (group: Group) => group.id === vm.own_security_group?.id;
   const rows = groups?.flatMap((group) => [
     ...group.rules.map((rule) => ({ ...rule, group, remove: isOwn(group) && removeRule(group, rule) })),
     ...(group.admits_members ? [{ allow: "any", from: t("Members of the group"), group, remove: false as const }] : []),
@@ -114,7 +85,7 @@ function Firewall({ vm, cards }: { vm: Vm; cards: Card[] }) {
     <ListPanel
       title={t("Firewall")}
       about={t("Firewall rules. Incoming traffic that no rule allows is refused.")}
-      actions={[may.change(vm) && groups && addRule(vm, own)]}
+      actions={[may.change(vm) && addRule(vm)]}
       from={{ data: rows, error }}
       columns={[...ruleColumns(), [t("Security group"), (it) => <Link to="security-groups" item={it.group} />]]}
       rowActions={may.change(vm) && ((it) => [it.remove])}
@@ -133,6 +104,7 @@ export function VmNetwork({ item }: { item: Vm }) {
         columns={[
           [t("Network"), (it) => <Link to="networks" item={it.network} />],
           [t("Addresses"), (it) => <Codes of={[it.floating_ip, ...it.addresses]} />],
+          [t("Shared addresses"), (it) => <Codes of={it.settings?.address_pairs ?? []} />],
           ["MAC", (it) => <code>{it.mac}</code>],
           [
             t("Firewall"),

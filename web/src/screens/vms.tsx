@@ -107,6 +107,23 @@ function Snapshots({ item }: { item: Vm }) {
   );
 }
 
+/** A resized VM has its former size until it starts again. */
+const presentSize = (vm: Vm) => vm.resources_until_start ?? vm.resources;
+const sizeSummary = (vm: Vm) =>
+  vm.resources_until_start
+    ? t("{present}; from its next start: {pending}", {
+        present: resources(vm.resources_until_start),
+        pending: `${vm.flavor} (${resources(vm.resources)})`,
+      })
+    : `${vm.flavor} (${resources(vm.resources)})`;
+
+const Notices = ({ item }: { item: Vm }) => (
+  <>
+    {(item.phase === "pending" || item.message) && <Obstacle route="vms" {...item} />}
+    {item.locked && <p class="notice warn">{t("This VM is locked. It cannot be changed until it is unlocked.")}</p>}
+  </>
+);
+
 const ConsoleLog = ({ item }: { item: Vm }) => <Log path={`/v1/vms/${item.id}/console-log`} format="text" />;
 const Disks = lazy(async () => (await import("./vm-disks")).VmDisks);
 const Cards = lazy(async () => (await import("./vm-network")).VmNetwork);
@@ -121,7 +138,7 @@ const Pages = screenOf<Vm>({
   create: () => [createVm(), may.write() && { label: t("Import a VM"), href: href("vms", "import") }],
   actions: vmActions,
   columns: () => [
-    [t("Size"), (vm) => resources(vm.resources), (vm) => vm.resources.memory_mib],
+    [t("Size"), (vm) => resources(presentSize(vm)), (vm) => presentSize(vm).memory_mib],
     [t("CPU"), (vm) => (vmPhase(vm) === "running" ? <CpuLoad kind="vm" id={vm.id} /> : undefined)],
     [t("Addresses"), (vm) => <Codes of={[vm.floating_ip, vm.addresses?.[0]]} />],
     [
@@ -130,7 +147,7 @@ const Pages = screenOf<Vm>({
       (vm) => vm.node?.name,
     ],
   ],
-  Notice: ({ item }) => (item.phase === "pending" || item.message ? <Obstacle route="vms" {...item} /> : null),
+  Notice: Notices,
   essentials: (vm) => [
     [t("Addresses"), <Codes of={vm.addresses} />],
     (!!vm.floating_ip || !!vm.forwards?.length) && [
@@ -140,7 +157,7 @@ const Pages = screenOf<Vm>({
     backupFact(vm),
   ],
   facts: (vm) => [
-    [t("Size"), `${vm.flavor} (${resources(vm.resources)})`],
+    [t("Size"), sizeSummary(vm)],
     [t("Image"), <Link to="images" item={vm.image.id ? vm.image : null} />],
     [t("Hardware"), vm.hardware && hardwareSummary(vm.hardware)],
     [t("ISO image"), <Link to="images" item={vm.hardware?.cdrom} />],

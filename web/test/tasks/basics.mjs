@@ -46,6 +46,10 @@ async function restoreDatabase(admin) {
 async function uploadImage(admin) {
   await admin.go("#/images");
   const file = (await shell("realpath guest.qcow2")).trim();
+  const greek = { name: "Δίσκος.qcow2", mimeType: "application/octet-stream", buffer: Buffer.from("disk") };
+  await assert.rejects(admin.submit("Upload an image", { File: greek }), /Correct the marked fields/);
+  await admin.dialog.getByText("Type a name.").waitFor();
+  await admin.closeForm();
   await admin.submit("Upload an image", { File: file, Name: "uploaded" });
   await admin.main.getByRole("heading", { name: "uploaded", exact: true }).waitFor();
   await scpctl("image show uploaded");

@@ -46,6 +46,8 @@ async function forwardPort(admin) {
     (await kiosk()).forwards.map((it) => [it.port, it.to]),
     [["tcp:2222", 22]],
   );
+  await admin.go("#/floating-ips");
+  await admin.row("hall").getByText("tcp:2222 → kiosk:22").waitFor();
 }
 
 async function openPort(admin) {
@@ -73,6 +75,10 @@ async function addCard(admin) {
   await admin.submit("Add a network card", { Network: "default", Name: "second" });
   const { vm, mac } = await scpctl("port show second");
   assert.equal(vm.name, "kiosk");
+  await admin.submit("Edit", { "Shared addresses": "10.99.0.50" }, admin.row(mac));
+  await admin.press("Edit", admin.row(mac));
+  assert.equal(await admin.dialog.getByLabel("Shared addresses").inputValue(), "10.99.0.50");
+  await admin.closeForm();
   await admin.submit("Remove", {}, admin.row(mac));
   await assert.rejects(scpctl("port show second"));
 }
@@ -102,6 +108,11 @@ async function clone(admin) {
 
 async function powerOff(admin) {
   await open(admin, "Summary");
+  await admin.submit("Lock");
+  await admin.main.getByText("This VM is locked.").waitFor();
+  await admin.submit("Unlock");
+  await admin.submit("Resize", { Size: "small" });
+  await admin.main.getByText("from its next start: small").waitFor();
   await admin.submit("Power off");
   await until("kiosk is off", async () => (await kiosk()).phase === "stopped");
 }

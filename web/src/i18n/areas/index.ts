@@ -7,5 +7,6 @@ export type AreaMessage =
   | keyof typeof import("./city").texts
   | keyof typeof import("./forms").texts
   | keyof typeof import("./health").texts
+  | keyof typeof import("./machines").texts
   | keyof typeof import("./setup").texts
   | keyof typeof import("./shell").texts;

@@ -68,7 +68,11 @@ export async function request(path: string, init: RequestInit): Promise<Response
 export const read = (path: string, init: RequestInit = {}) =>
   request(path, { ...init, headers: { ...init.headers, "X-Scp-Consistency": "stale" } });
 
-export const get = async <T>(path: string): Promise<T> => parse(await (await read(path, { headers: CODED })).text());
+export const get = async <T>(path: string, headers?: Record<string, string>): Promise<T> =>
+  parse(await (await read(path, { headers: { ...CODED, ...headers } })).text());
+
+/** Adds each service's `verdict`. The answer waits for probes, so a page loads it beside its data. */
+export const VERDICTS = { "X-Scp-Verdicts": "true" };
 
 /** For evidence and for other cities: an answer that a quorum has confirmed. */
 export const getConfirmed = async <T>(path: string, headers?: HeadersInit): Promise<T> =>

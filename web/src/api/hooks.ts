@@ -70,12 +70,17 @@ export const useItems = <T>(path: string | false) =>
 export const useAll = <T>(path: string | false) => useLoad(path, async () => (await get<Page<T>>(String(path))).items);
 
 /** Reads pages until more than `count` objects match, or the list ends. */
-export async function scan<T>(path: string, count: number, matches: (item: T) => boolean): Promise<T[]> {
+export async function scan<T>(
+  path: string,
+  count: number,
+  matches: (item: T) => boolean,
+  headers?: Record<string, string>,
+): Promise<T[]> {
   const found: T[] = [];
   let page_token: string | null | undefined;
   do {
     const limit = page_token ? LIMIT_MAX : Math.min(count + 1, LIMIT_MAX);
-    const page = await get<Page<T>>(url(path, { limit, page_token }));
+    const page = await get<Page<T>>(url(path, { limit, page_token }), headers);
     found.push(...page.items.filter(matches));
     page_token = page.next_page_token;
   } while (page_token && found.length <= count);

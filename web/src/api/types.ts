@@ -17,6 +17,7 @@ export interface Named {
   labels?: Record<string, string>;
   annotations?: { display_name?: string | null; description?: string | null; metadata?: Record<string, string> } | null;
   created_at?: string;
+  verdict?: Api["ServiceVerdict"] | null;
 }
 
 export interface Page<T> {

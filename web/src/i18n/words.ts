@@ -6,6 +6,7 @@ export type Tone = "good" | "busy" | "warn" | "bad" | "idle";
 const PHASES: Record<Tone, Record<string, Label>> = {
   good: {
     running: "Running",
+    working: "Running",
     healthy: "Healthy",
     up: "Up",
     ready: "Ready",
@@ -43,6 +44,7 @@ const PHASES: Record<Tone, Record<string, Label>> = {
     degraded: "Degraded",
     maintenance: "In maintenance",
     paused: "Paused for a change",
+    paused_by_user: "Paused by a user",
     cordoned: "No new workloads",
     suspended: "Suspended",
     unknown: "Unknown",
@@ -64,7 +66,14 @@ const PHASES: Record<Tone, Record<string, Label>> = {
     critical: "Critical",
     refused: "Refused",
   },
-  idle: { stopped: "Stopped", retired: "Retired", cancelled: "Cancelled", ended: "Ended", disabled: "Disabled" },
+  idle: {
+    stopped: "Stopped",
+    idle: "Nothing to serve",
+    retired: "Retired",
+    cancelled: "Cancelled",
+    ended: "Ended",
+    disabled: "Disabled",
+  },
 };
 
 export function phase(keyword: string): { text: string; tone: Tone } {

@@ -1,8 +1,8 @@
 // Deploying an archive: upload, the advisor's findings, and the form that starts the rollout.
 import { useState } from "preact/hooks";
 import { type ApiError, asApiError, upload, url } from "../api/client";
-import { useAll, useGet } from "../api/hooks";
-import type { Api, App } from "../api/types";
+import { useGet, useItems } from "../api/hooks";
+import type { Api, App, Reference } from "../api/types";
 import { fileArgument, inProject, option, readPairs, size } from "../forms/command";
 import { Input } from "../forms/Input";
 import {
@@ -24,6 +24,7 @@ import {
   type Values,
 } from "../forms/model";
 import { operate, paragraphs, storeFile } from "../forms/operation";
+import { pairsField } from "../forms/settings";
 import { type Label, t } from "../i18n";
 import { bytes } from "../i18n/format";
 import { ActionButton, Actions } from "../ui/Actions";
@@ -41,7 +42,7 @@ import {
   type Staged,
 } from "./app/compose";
 import { chooseImage, registryVariables, type Source, sourceOf } from "./app/source";
-import { databaseUserField, filesKept, runtimeName } from "./app-forms";
+import { conflictsField, databaseUserField, filesKept, runtimeName } from "./app-forms";
 import { ENGINES } from "./database-forms";
 
 const PATHS: Record<Api["AdvicePath"], Label> = {
@@ -56,15 +57,37 @@ const SEVERITIES: Record<Api["AdviceSeverity"], [string, Label]> = {
   note: ["idle", "Note"],
 };
 
-function databaseField({ project, existing, advice, settings }: Staged): Field {
-  const isDecided = !!existing || !!settings?.databases.length;
+/** The project's applications, and the one from whose page the deployment was started. */
+interface Existing {
+  apps: Reference[];
+  chosen?: Reference;
+}
+
+/** The application that gets the release. The typed name decides, whatever the archive is called. */
+const targetOf = ({ apps, chosen }: Existing, it: Values) => chosen ?? apps.find(({ name }) => name === it.name);
+
+const databaseOf = (existing: Existing, it: Values) => (targetOf(existing, it) ? it.next_database : it.database);
+
+/** One field for a new application and one for a release, because their defaults differ. */
+function databaseFields(staged: Staged, existing: Existing) {
+  const isConfigured = !staged.existing && !!staged.settings?.databases.length;
   const created = ENGINES.map(({ value, text }) => ({ value, text: t("New database: {engine}", { engine: text }) }));
+  const field = (empty: string, initial: string, when: Field["when"]): Field | false =>
+    !isCompose(staged) && {
+      ...objectField(t("Database"), "/v1/databases", staged.project.id),
+      apiName: "database",
+      optional: true,
+      choices: [{ value: "", text: empty }, ...created],
+      initial,
+      hint: t("A new database takes about a minute."),
+      when,
+    };
+  const isNew = (it: Values) => !targetOf(existing, it);
   return {
-    ...objectField(t("Database"), "/v1/databases", project.id),
-    optional: true,
-    choices: [{ value: "", text: isDecided ? t("As configured") : t("None") }, ...created],
-    initial: isDecided ? "" : (advice.database?.engine ?? ""),
-    hint: t("A new database takes about a minute."),
+    database: isConfigured
+      ? field(t("As configured"), "", isNew)
+      : field(t("None"), staged.advice.database?.engine ?? "", isNew),
+    next_database: field(t("As configured"), "", (it) => !isNew(it)),
   };
 }
 
@@ -74,19 +97,6 @@ const blank = (field: Field): Field =>
 const isNewPersistent = (staged: Staged) => !!staged.settings?.persistent && !staged.existing;
 const sharedOf = (staged: Staged) =>
   isNewPersistent(staged) || isCompose(staged) ? [] : (staged.settings?.shared ?? []);
-
-const conflictsField = (): Field =>
-  advanced({
-    label: t("If the application has changed the same file"),
-    type: "select",
-    optional: true,
-    initial: "",
-    choices: [
-      { value: "", text: t("Change nothing, and list the files") },
-      { value: "package", text: t("Use the package's version") },
-      { value: "keep", text: t("Keep the application's version") },
-    ],
-  });
 
 /** Nothing if the user has left the directories as they were detected. */
 function changedShared(staged: Staged, text: string): string[] | undefined {
@@ -109,11 +119,11 @@ async function push(staged: Staged, context: Context, settings: Api["PackageDepl
   return isNoteworthy ? thenShow(paragraphs(notes), "apps", app.id) : thenOpen("apps", app.id);
 }
 
-function dumpFields(staged: Staged) {
-  const { dumps = [], existing, settings } = staged;
+function dumpFields(staged: Staged, existing: Existing) {
+  const { dumps = [], settings } = staged;
   // A file further down is more often the schema of an installer.
   const [top = "", another] = dumps.filter((path) => !path.includes("/"));
-  const hasDatabase = (it: Values) => !!it.database || !!settings?.databases.length;
+  const hasDatabase = (it: Values) => !!databaseOf(existing, it) || !!settings?.databases.length;
   const hint = t("It is imported if the database has no tables.");
   const loss = t(
     "A database that has tables from another dump is refused unless you choose this. Its present data is lost.",
@@ -126,7 +136,7 @@ function dumpFields(staged: Staged) {
           dumps.map((value) => ({ value, text: value })),
         ),
       ),
-      initial: existing || another || isCompose(staged) ? "" : top,
+      initial: staged.existing || another || isCompose(staged) ? "" : top,
       when: (it: Values) => hasDatabase(it) && !it.dump,
       hint,
     },
@@ -139,7 +149,7 @@ function dumpFields(staged: Staged) {
       ...checkboxField(t("Drop all tables of the database first"), loss),
       when: (it: Values) => !!(it.dump || it.packaged_dump),
     },
-    database_user: { ...databaseUserField(), when: (it: Values) => hasDatabase(it) || !!existing },
+    database_user: { ...databaseUserField(), when: (it: Values) => hasDatabase(it) || !!targetOf(existing, it) },
   };
 }
 
@@ -156,38 +166,32 @@ const takeOverField = (): Field =>
     ],
   });
 
-/** The project's applications, and the one from whose page the deployment was started. */
-interface Existing {
-  names: string[];
-  chosen?: string;
-}
-
-function replaceField({ names, chosen }: Existing): Field {
+function replaceField(existing: Existing): Field {
   const label = t("Replace the code of the existing application of this name");
   return {
     ...checkboxField(label, t("It keeps its data, its routes and its access rule.")),
     optional: undefined,
-    when: (it) => it.name !== chosen && names.includes(it.name ?? ""),
+    when: (it) => !existing.chosen && !!targetOf(existing, it),
   };
 }
 
 /** An existing application keeps its access rule. */
-function newAccessFields({ names }: Existing) {
+function newAccessFields(existing: Existing) {
   const { access, groups, networks } = accessFields();
   const ifNew = (field: Field): Field => ({
     ...field,
-    when: (it) => !names.includes(it.name ?? "") && (field.when?.(it) ?? true),
+    when: (it) => !targetOf(existing, it) && (field.when?.(it) ?? true),
   });
   return { access: ifNew(access), groups: ifNew(groups), networks: ifNew(networks) };
 }
 
 const deployFields = (staged: Staged, existing: Existing) => ({
-  name: nameField(staged.name ?? ""),
+  name: !existing.chosen && nameField(staged.name ?? ""),
   replace: replaceField(existing),
   ...composeFields(staged),
   ...section(t("Data"), {
-    database: !isCompose(staged) && databaseField(staged),
-    ...dumpFields(staged),
+    ...databaseFields(staged, existing),
+    ...dumpFields(staged, existing),
     shared: !isCompose(staged) && {
       label: t("Shared directories"),
       optional: true,
@@ -203,12 +207,7 @@ const deployFields = (staged: Staged, existing: Existing) => ({
   }),
   ...section(t("Access"), newAccessFields(existing)),
   ...section(t("Settings"), {
-    env: {
-      label: t("Variables"),
-      type: "lines",
-      optional: true,
-      hint: t("One on each line, such as SITE_NAME=Market."),
-    },
+    env: pairsField(t("Variables"), {}, t("One on each line, such as SITE_NAME=Market.")),
     instances: !isCompose(staged) && blank(numberField(t("Instances"), 2, 1)),
     memory_mib: blank(numberField(`${t("Memory of each instance")} (MiB)`, 256, 1)),
     runtime: !isCompose(staged) && blank({ label: t("Runtime") }),
@@ -219,12 +218,16 @@ const deployFields = (staged: Staged, existing: Existing) => ({
 const deploy = (staged: Staged, existing: Existing) =>
   action(t("Deploy"), () => ({
     title: `${t("Deploy")}: ${staged.source.title}`,
-    intro:
-      existing.chosen && t("{name} exists already, and gets a new release under that name.", { name: existing.chosen }),
     manual: "operating/applications",
     fields: deployFields(staged, existing),
+    // A deployment has no dry run.
+    warning(it) {
+      const name = targetOf(existing, it)?.name;
+      return name && t("{name} exists already, and gets a new release under that name.", { name });
+    },
     command: (it) => [
-      ["app", "push", staged.source.words, option("--name", it.name), option("--db", it.database)],
+      ["app", "push", staged.source.words, option("--name", existing.chosen?.name ?? it.name)],
+      option("--db", databaseOf(existing, it)),
       option("--import", fileArgument(it.dump || it.packaged_dump)),
       [!!it.replace_data && "--replace-data", option("--db-user", it.database_user)],
       !!it.take_over && `--take-over=${it.take_over}`,
@@ -240,14 +243,15 @@ const deploy = (staged: Staged, existing: Existing) =>
     ],
     run: (it, context) =>
       push(staged, context, {
-        name: it.name,
-        create_only: it.name !== existing.chosen && !it.replace,
+        name: existing.chosen?.name ?? it.name,
+        create_only: !existing.chosen && !it.replace,
+        replaces: (it.replace ? targetOf(existing, it) : existing.chosen)?.id,
         take_over: it.take_over ? it.take_over === "true" : undefined,
-        database: it.database || undefined,
+        database: databaseOf(existing, it) || undefined,
+        new_database: ENGINES.some(({ value }) => value === databaseOf(existing, it)),
         packaged_dump: it.packaged_dump || undefined,
         replace_data: !!it.replace_data,
         database_user: it.database_user || undefined,
-        // The name may be that of a restricted application, which a deployment never opens.
         staff_only: it.access === "staff" ? accessRule(it) : undefined,
         instances: Number(it.instances) || undefined,
         memory_mib: Number(it.memory_mib) || undefined,
@@ -292,9 +296,8 @@ function Findings({ findings }: { findings: Api["AdviceFinding"][] }) {
   );
 }
 
-function Advice({ staged, chosen }: { staged: Staged; chosen?: string }) {
-  const apps = useAll<App>(url("/v1/apps", { project: staged.project.id }));
-  const names = [...(apps.data ?? []), ...(staged.existing ? [staged.existing] : [])].map((it) => it.name);
+function Advice({ staged, chosen }: { staged: Staged; chosen?: Reference }) {
+  const apps = useItems<App>(url("/v1/apps", { project: staged.project.id }));
   const { advice, settings, refusal } = staged;
   const remarks = [...staged.warnings, ...(settings?.changes ?? [])];
   return (
@@ -308,8 +311,9 @@ function Advice({ staged, chosen }: { staged: Staged; chosen?: string }) {
             </p>
           ))}
         </div>
-        {(apps.data || apps.error) && <ActionButton action={deploy(staged, { names, chosen })} look="primary" />}
+        {apps.data && <ActionButton action={deploy(staged, { apps: apps.data, chosen })} look="primary" />}
       </div>
+      {apps.error && <Problem error={apps.error} />}
       {refusal && (
         <p class="notice bad">
           <Said text={refusal} />
@@ -403,7 +407,7 @@ export function Deploy({ appId }: { appId?: string }) {
         )
       )}
       {error && <Problem error={error} />}
-      {staged && <Advice staged={staged} chosen={app.data?.name} />}
+      {staged && <Advice staged={staged} chosen={app.data} />}
     </>
   );
 }

@@ -1,18 +1,29 @@
 // What can be done with an application.
 import { may } from "../api/access";
-import { send } from "../api/client";
+import { call } from "../api/client";
 import type { Api, App } from "../api/types";
 import { on, option, size } from "../forms/command";
 import { lifecycle, type Place, pathOf } from "../forms/common";
-import { action, destructive, type Field, numberField, thenShow } from "../forms/model";
-import { operate, report } from "../forms/operation";
+import { editing } from "../forms/edit";
+import {
+  action,
+  advanced,
+  destructive,
+  type Field,
+  numberField,
+  selectField,
+  textFileField,
+  thenShow,
+} from "../forms/model";
+import { operation, report } from "../forms/operation";
+import { listField, switchField, textField } from "../forms/settings";
 import { t } from "../i18n";
 import { href } from "../route";
-import { accessFields, accessOptions, accessRule } from "./app/access";
+import { type Access, accessFields, accessOptions, accessRule, accessValues, ruleFault } from "./app/access";
 
 export const APPS: Place = { path: "apps", noun: "app" };
 
-export const changeApp = (app: App, body: Api["AppChange"]) => send("PATCH", pathOf(APPS, app), body);
+export const changeApp = (app: App, body: Api["AppChange"]) => call("PATCH", pathOf(APPS, app), body);
 
 const RUNTIMES: Record<string, string> = { php: "PHP", python: "Python", node: "Node.js", java: "Java" };
 export const runtimeName = (id?: string | null) => (id === "oci" ? t("Container") : (RUNTIMES[id ?? ""] ?? id));
@@ -20,66 +31,133 @@ export const runtimeName = (id?: string | null) => (id === "oci" ? t("Container"
 export const filesKept = (isPersistent: boolean) =>
   isPersistent ? t("All are kept (persistent)") : t("Kept only in shared directories");
 
+export const choicesOf = (names: string[]) => [...new Set(names)].map((value) => ({ value, text: value }));
+
+export const zoneField = (zone: string): Field => ({
+  ...selectField(t("Time zone"), choicesOf([zone, "UTC", ...Intl.supportedValuesOf("timeZone")])),
+  apiName: "time_zone",
+});
+
+export const conflictsField = (): Field =>
+  advanced({
+    label: t("If the application has changed the same file"),
+    type: "select",
+    optional: true,
+    initial: "",
+    choices: [
+      { value: "", text: t("Change nothing, and list the files") },
+      { value: "package", text: t("Use the package's version") },
+      { value: "keep", text: t("Keep the application's version") },
+    ],
+  });
+
+type Scale = Pick<App, "min_instances" | "max_instances" | "memory_mib" | "vcpus">;
+
 const scale = (app: App) =>
-  action(t("Scale"), () => ({
+  editing<App, Scale>(t("Scale"), {
     title: `${t("Scale")}: ${app.name}`,
     intro: t("Between the two numbers, the number of instances follows the load."),
-    fields: {
-      min_instances: numberField(t("Fewest instances"), app.min_instances, 1),
-      max_instances: { ...numberField(t("Most instances"), app.max_instances, 1), apiName: "instances" },
-      memory_mib: numberField(`${t("Memory of each instance")} (MiB)`, app.memory_mib, 1),
-    },
-    command: ({ min_instances: min, max_instances: max, memory_mib }) =>
-      on(
+    read: pathOf(APPS, app),
+    fields: (now) => ({
+      min_instances: numberField(t("Fewest instances"), now.min_instances, 1),
+      max_instances: { ...numberField(t("Most instances"), now.max_instances, 1), apiName: "instances" },
+      memory_mib: numberField(`${t("Memory of each instance")} (MiB)`, now.memory_mib, 1),
+      vcpus: numberField(t("vCPUs"), now.vcpus, 1),
+    }),
+    command(changed, now) {
+      const { min_instances: min, max_instances: max } = { ...now, ...changed };
+      return on(
         "app scale",
         app,
-        "--instances",
-        min === max ? min : `${min}-${max}`,
-        Number(memory_mib) !== app.memory_mib && ["--memory", size(Number(memory_mib))],
+        option("--instances", min === max ? String(min) : `${min}-${max}`),
+        !!changed.memory_mib && ["--memory", size(changed.memory_mib)],
+        option("--vcpus", changed.vcpus?.toString()),
+      );
+    },
+    // With only one of the two numbers, the server would move the other to fit.
+    requests: (changed, _, { min_instances, max_instances }) =>
+      changeApp(app, { ...changed, min_instances, max_instances }),
+  });
+
+interface Settings {
+  default_route: boolean;
+  allow_http: boolean;
+  security_groups: string[];
+  time_zone: string;
+  locale: string;
+  runtime_version: string;
+  packages: string[];
+}
+
+const configure = (app: App) =>
+  editing<App, Settings>(t("Change the settings"), {
+    title: `${t("Change the settings")}: ${app.name}`,
+    read: pathOf(APPS, app),
+    fields: (now) => ({
+      default_route: switchField(t("Serve its name below the city's domain"), now.default_route),
+      allow_http: switchField(t("Serve plain HTTP too"), now.allow_http),
+      security_groups: listField(
+        t("Security groups"),
+        now.security_groups?.map((it) => it.name),
       ),
-    run: (it) =>
-      changeApp(app, {
-        min_instances: Number(it.min_instances),
-        max_instances: Number(it.max_instances),
-        memory_mib: Number(it.memory_mib) === app.memory_mib ? undefined : Number(it.memory_mib),
-      }),
-  }));
+      time_zone: zoneField(now.time_zone ?? "UTC"),
+      locale: { ...textField(t("Locale of its processes"), now.locale), placeholder: "pt-PT" },
+      runtime_version: !!now.runtime_version &&
+        !now.program.root && { label: t("Runtime"), initial: now.runtime_version },
+      packages: !!now.runtime_version && listField(t("Additional Debian packages"), now.packages),
+    }),
+    // scpctl sets the others only in a push.
+    command: ({ default_route, allow_http, security_groups, ...others }) =>
+      Object.keys(others).length === 0 &&
+      security_groups?.length !== 0 &&
+      on(
+        "app set",
+        app,
+        default_route !== undefined && `--default-route=${default_route}`,
+        allow_http !== undefined && `--allow-http=${allow_http}`,
+        security_groups?.map((name) => option("--security-group", name)),
+      ),
+    requests: (changed) => changeApp(app, changed),
+  });
 
 export const restrict = (app: App) =>
   may.change(app) &&
-  action(t("Change the access"), () => ({
+  editing<App, Access>(t("Change the access"), {
     title: `${t("Change the access")}: ${app.name}`,
-    verb: t("Save"),
     manual: "operating/staff-only",
-    fields: accessFields(app.staff_only),
-    command: (it) =>
-      on("app set", app, (!!app.staff_only || it.access !== "staff") && "--no-staff-only", accessOptions(it)),
-    run: (it) => changeApp(app, { staff_only: accessRule(it) }),
-  }));
+    read: pathOf(APPS, app),
+    fields: (now) => accessFields(now.staff_only),
+    warning: (it) => ruleFault({ ...accessValues(), ...it }),
+    command(changed, now) {
+      const all = { ...accessValues(now.staff_only), ...changed };
+      return on("app set", app, !!now.staff_only && "--no-staff-only", all.access === "staff" && accessOptions(all));
+    },
+    requests(_changed, _now, shown) {
+      const all = { ...accessValues(), ...shown };
+      return !ruleFault(all) && changeApp(app, { staff_only: accessRule(all) });
+    },
+  });
 
-function simple(app: App, label: string, verb: string, body: Api["AppChange"], intro?: string) {
+function simple(app: App, label: string, verb: string, body: Api["AppChange"]) {
   return action(label, () => ({
     title: `${label}: ${app.name}`,
-    intro,
     command: () => on(`app ${verb}`, app),
-    run: () => changeApp(app, body),
+    requests: () => changeApp(app, body),
   }));
 }
 
+export const isStopped = (app: App) => app.phase === "stopped" || app.phase === "stopping";
+
 export function appActions(app: App) {
   if (!may.change(app)) return [];
-  const isStopped = app.phase === "stopped" || app.phase === "stopping";
-  const restart = app.persistent_share
-    ? t("Visitors wait while it restarts.")
-    : t("New instances start before the old ones stop.");
   return [
-    isStopped && simple(app, t("Start"), "start", { running: true }),
+    isStopped(app) && simple(app, t("Start"), "start", { running: true }),
     { label: t("Deploy a new release"), href: href("apps", "deploy", app.id) },
     scale(app),
     restrict(app),
-    !isStopped && simple(app, t("Restart"), "restart", { restart: true }, restart),
-    !isStopped &&
-      simple(app, t("Stop"), "stop", { running: false }, t("Visitors get an error page until you start it again.")),
+    configure(app),
+    !isStopped(app) && simple(app, t("Restart"), "restart", { restart: true }),
+    !isStopped(app) && simple(app, t("Stop"), "stop", { running: false }),
     ...lifecycle(APPS, app),
   ];
 }
@@ -89,9 +167,9 @@ export const rollBack = (app: App, { number, phase }: Api["AppRelease"]) =>
   phase === "retired" &&
   action(t("Roll back"), () => ({
     title: t("Roll back to release {number}", { number }),
-    intro: t("Its package and variables become a new release. Databases and shares keep their present contents."),
-    command: () => on("app rollback", app, String(number)),
-    run: () => changeApp(app, { rollback: number }),
+    fields: { conflicts: !!app.persistent_share && conflictsField() },
+    command: ({ conflicts }) => on("app rollback", app, String(number), option("--conflicts", conflicts)),
+    requests: ({ conflicts }) => changeApp(app, { rollback: number, conflicts: conflicts || undefined }),
   }));
 
 export const rollBackWithData = (app: App, { number, phase }: Api["AppRelease"]) =>
@@ -105,16 +183,10 @@ export const rollBackWithData = (app: App, { number, phase }: Api["AppRelease"])
   destructive(t("Roll back with data"), () => ({
     title: t("Roll back to release {number}", { number }),
     manual: "operating/app-files/rollback-with-data",
-    loses: () =>
-      t(
-        "The application stops, and returns to its files and databases from the moment when this release was replaced. The newer data stays in a snapshot and in the former databases.",
-      ),
     confirm: () => app.name,
     command: () => on("app rollback", app, String(number), "--with-data"),
-    async run(_, context) {
-      const { notes } = await operate(`/v1/apps/${app.id}/revert`, { release: number }, context);
-      return thenShow(report(t("The data is restored, and the release is starting."), notes));
-    },
+    requests: () => operation(`/v1/apps/${app.id}/revert`, { release: number }),
+    done: (_answer, _values, notes) => thenShow(report(t("The data is restored, and the release is starting."), notes)),
   }));
 
 export const addRoute = (app: App) =>
@@ -130,35 +202,52 @@ export const addRoute = (app: App) =>
       },
     },
     command: ({ route }) => on("app route add", app, route),
-    run: ({ route }) => changeApp(app, { add_routes: [route] }),
+    requests: ({ route }) => changeApp(app, { add_routes: [route] }),
   }));
 
 export const removeRoute = (app: App, route: string) =>
   may.change(app) &&
   destructive(t("Remove"), () => ({
     title: `${t("Remove")}: ${route}`,
-    loses: () => t("Visitors no longer reach the application at this address."),
     command: () => on("app route remove", app, route),
-    run: () => changeApp(app, { remove_routes: [route] }),
+    requests: () => changeApp(app, { remove_routes: [route] }),
   }));
+
+const valueField = (initial?: string): Field => ({ ...textFileField(t("Value")), optional: true, initial });
+const setCommand = (app: App, key: string, value = "") => on("app env", app, option("--set", `${key}=${value}`));
 
 export const setVariable = (app: App) =>
   may.change(app) &&
   action(t("Set a variable"), () => ({
     title: `${t("Set a variable")}: ${app.name}`,
-    intro: t("This creates a new release."),
-    fields: { key: { label: t("Name") }, value: { label: t("Value"), optional: true } },
-    command: ({ key, value }) => on("app env", app, option("--set", `${key}=${value}`)),
-    run: ({ key, value }) => changeApp(app, { env: { [key]: value } }),
+    fields: {
+      key: {
+        label: t("Name"),
+        apiName: "env",
+        check: (name) => app.env.includes(name) && t("{name} exists already.", { name }),
+      },
+      value: valueField(),
+    },
+    command: ({ key, value }) => setCommand(app, key, value),
+    requests: ({ key, value }) => changeApp(app, { env: { [key]: value } }),
   }));
+
+export const editVariable = (app: App, key: string) =>
+  editing<{ app: App; values: Api["AppEnv"] }, { value: string }>(t("Edit"), {
+    title: `${t("Edit")}: ${key}`,
+    // The application has the ETag.
+    read: { app: pathOf(APPS, app), values: `/v1/apps/${app.id}/env` },
+    fields: ({ values }) => ({ value: { ...valueField(values.env[key]), apiName: "env" } }),
+    command: ({ value }) => setCommand(app, key, value),
+    requests: (_changed, _now, { value }) => changeApp(app, { env: { [key]: value } }),
+  });
 
 export const removeVariable = (app: App, key: string) =>
   may.change(app) &&
   destructive(t("Remove"), () => ({
     title: `${t("Remove")}: ${key}`,
-    loses: () => t("A new release starts without this variable."),
     command: () => on("app env", app, option("--unset", key)),
-    run: () => changeApp(app, { env: { [key]: null } }),
+    requests: () => changeApp(app, { env: { [key]: null } }),
   }));
 
 export const databaseUserField = (): Field => ({

@@ -14,7 +14,7 @@ import { Obstacle, placementTab, WhyLink } from "../ui/Explain";
 import { History } from "../ui/History";
 import { type Screen, screenOf } from "../ui/kind";
 import { lazy } from "../ui/lazy";
-import { Said } from "../ui/notices";
+import { Problem, Said } from "../ui/notices";
 import { Ago, Codes, Link, Links, Phase, Section, WebLink } from "../ui/parts";
 import { Table } from "../ui/Table";
 import { accessOf } from "./app/access";
@@ -24,7 +24,9 @@ import {
   APPS,
   addRoute,
   appActions,
+  editVariable,
   filesKept,
+  isStopped,
   removeRoute,
   removeVariable,
   restrict,
@@ -70,6 +72,13 @@ function Rollout({ item, release }: { item: App; release: Api["AppRelease"] }) {
 function Notice({ item }: { item: App }) {
   const next = item.releases.find((it) => it.number === item.next_release);
   const newest = item.releases.at(-1);
+  if (next && isStopped(item)) {
+    return (
+      <p class="notice idle" role="status">
+        {t("Release {number} is deployed when the application starts.", { number: next.number })}
+      </p>
+    );
+  }
   if (next) return <Rollout item={item} release={next} />;
   if (newest?.phase === "failed") {
     return (
@@ -166,7 +175,7 @@ function Routes({ item }: { item: App }) {
 
 function Variables({ item }: { item: App }) {
   const [showsValues, setShowsValues] = useState(false);
-  const values = useGet<Api["AppEnv"]>(showsValues && `/v1/apps/${item.id}/env`, "once").data?.env;
+  const { data, error } = useGet<Api["AppEnv"]>(showsValues && `/v1/apps/${item.id}/env`, "once");
   const aside = (
     <div class="actions">
       {may.change(item) && item.env.length > 0 && (
@@ -179,14 +188,18 @@ function Variables({ item }: { item: App }) {
   );
   return (
     <Section title={t("Variables")} aside={aside}>
+      {error && <Problem error={error} />}
       <Table
         label={t("Variables")}
         rows={item.env}
         empty={t("No variables are set. Those of databases are added automatically.")}
         columns={[
           [t("Name"), (key) => <code>{key}</code>],
-          [t("Value"), (key) => <code>{values?.[key] ?? "••••••"}</code>],
-          may.change(item) && ["", (key) => <ActionButton action={removeVariable(item, key)} look="small" />],
+          [t("Value"), (key) => <code>{data?.env[key] ?? "••••••"}</code>],
+          may.change(item) && [
+            "",
+            (key) => <Actions of={[editVariable(item, key), removeVariable(item, key)]} look="small" />,
+          ],
         ]}
       />
     </Section>
@@ -228,6 +241,8 @@ const Pages = screenOf<App>({
     [t("Release"), it.release],
     [t("Instances"), `${instances(it)} · ${it.vcpus} vCPU · ${mib(it.memory_mib)}`],
     [t("Databases"), <Links to="databases" items={it.databases.map((bound) => bound.database)} />],
+    !!it.security_groups?.length && [t("Security groups"), <Links to="security-groups" items={it.security_groups} />],
+    [t("Time zone"), it.time_zone ?? "UTC"],
     [t("Files that it writes"), filesKept(!!it.persistent_share)],
     [t("Shared directories"), <Codes of={it.mounts.map((mount) => `${mount.path} → ${mount.share}`)} />],
   ],

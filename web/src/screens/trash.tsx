@@ -1,7 +1,7 @@
 // The trash.
 import { useState } from "preact/hooks";
 import { may, projectLabel, scope } from "../api/access";
-import { get, send, url } from "../api/client";
+import { call, get, sendCall, url } from "../api/client";
 import { useAll } from "../api/hooks";
 import type { Api } from "../api/types";
 import { on, option } from "../forms/command";
@@ -20,19 +20,16 @@ type Entry = Api["TrashEntry"];
 function actions(entry: Entry) {
   // Several entries can have one name.
   const byId = { ...entry, name: entry.id };
+  const restore = (name: string) =>
+    call("POST", `/v1/trash/${entry.id}/restore`, { name } satisfies Api["TrashRestore"]);
   return [
     action(t("Restore"), () => ({
       title: `${t("Restore")}: ${entry.name}`,
-      intro: [
-        entry.lost_database && t("It returns without its database, which was deleted permanently."),
-        entry.lost_share && t("It returns with an empty share, because its own was deleted permanently."),
-      ]
-        .filter(Boolean)
-        .join(" "),
       fields: { name: nameField(entry.name) },
       command: ({ name }) => on("trash restore", byId, name !== entry.name && option("--name", name)),
+      preview: ({ name }) => restore(name),
       async run({ name }) {
-        await send("POST", `/v1/trash/${entry.id}/restore`, { name } satisfies Api["TrashRestore"]);
+        await sendCall(restore(name));
         if (entry.kind !== "vm" || !entry.volumes?.length) return undefined;
         const { volumes } = await get<Api["Vm"]>(`/v1/vms/${entry.id}`);
         const names = entry.volumes
@@ -47,11 +44,9 @@ function actions(entry: Entry) {
     })),
     destructive(t("Delete permanently"), () => ({
       title: `${t("Delete permanently")}: ${entry.name}`,
-      loses: () =>
-        `${t("All data on it is removed ({size}).", { size: mib(entry.size_mib) })} ${t("This cannot be undone.")}`,
       confirm: () => entry.name,
       command: () => on("trash purge", byId),
-      run: () => send("DELETE", `/v1/trash/${entry.id}`),
+      requests: () => call("DELETE", `/v1/trash/${entry.id}`),
     })),
   ];
 }
@@ -73,7 +68,7 @@ function Trash() {
               rows={all.slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS)}
               columns={[
                 [t("Name"), (it) => <strong>{it.name}</strong>],
-                [t("Kind"), (it) => word(it.kind)],
+                [t("Kind"), (it) => word(it.is_share ? "share" : it.kind)],
                 [t("Project"), (it) => projectLabel(it.project)],
                 [t("Size"), (it) => mib(it.size_mib)],
                 [t("Deleted"), (it) => <Ago time={it.deleted_at} />],

@@ -18,10 +18,15 @@ export interface Workload {
   phase: string;
 }
 
-/** A replica or a member can be fine while its service is not. */
-const shown = (it: Workload) => (it.kind === "app" ? shownPhase(it.item.id, it.phase) : it.phase);
+/** An instance or a VM can look fine while its clients are not served. Replicas and members show their roles. */
+const shown = (it: Workload) =>
+  (["app", "vm"].includes(it.kind) && phase(it.phase).tone === "good" && shownPhase(it.item, it.phase)) || it.phase;
 
-export const vmPhase = (vm: Api["Vm"]) => (vm.node_down ? "unknown" : vm.blocked ? "blocked" : vm.phase);
+export function vmPhase(vm: Api["Vm"]): string {
+  if (vm.node_down) return "unknown";
+  if (vm.blocked) return "blocked";
+  return vm.paused && vm.phase === "running" ? "paused_by_user" : vm.phase;
+}
 export const memberPhase = (member: Api["DatabaseMember"]) => (member.up ? member.phase : "unreachable");
 export const replicaPhase = (it: Api["VolumeReplica"]) =>
   it.up ? (it.in_sync ? "in_sync" : "resyncing") : "unreachable";

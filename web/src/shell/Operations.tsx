@@ -1,7 +1,7 @@
 // The city's operations, in the top bar. They run on servers, so a new tab shows those that a closed tab has started.
 import { useEffect, useRef } from "preact/hooks";
 import { may, projectLabel } from "../api/access";
-import { ApiError, get, send, type Upload, uploads } from "../api/client";
+import { ApiError, call, get, type Upload, uploads } from "../api/client";
 import { scan, useItems, useLoad } from "../api/hooks";
 import type { Api } from "../api/types";
 import { destructive } from "../forms/model";
@@ -45,10 +45,8 @@ const cancel = (it: Operation) =>
   destructive(t("Cancel the operation"), () => ({
     title: titleOf(it),
     manual: "operating/operations",
-    loses: () =>
-      t("The operation stops, and its unfinished results are removed. Data that it has already imported may remain."),
     command: () => ["operation", "cancel", it.id],
-    run: () => send("POST", `/v1/operations/${it.id}/cancel`),
+    requests: () => call("POST", `/v1/operations/${it.id}/cancel`),
   }));
 
 function Row({ it }: { it: Operation }) {

@@ -2,7 +2,7 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { projectLabel, projects, scope } from "../api/access";
-import { url } from "../api/client";
+import { url, VERDICTS } from "../api/client";
 import { LIMIT_MAX, scan, useLoad, useSettled } from "../api/hooks";
 import type { Named } from "../api/types";
 import { bulkActions, isBulk } from "../forms/bulk";
@@ -15,7 +15,7 @@ import type { Kind } from "./kind";
 import { Empty, Loaded } from "./notices";
 import { Ago, PageHeader } from "./parts";
 import { type Column, type Order, PAGE_ROWS, Pager, sorted, Table } from "./Table";
-import { ServicePhase, shownPhase } from "./Verdict";
+import { hasVerdicts, ServicePhase, shownPhase } from "./Verdict";
 
 /** The API lists by id. A longer list than this is loaded completely only when the user sorts it or selects all of it. */
 const EAGER_MAX = 200;
@@ -23,8 +23,8 @@ const EAGER_MAX = 200;
 const LONG_RELOAD_MS = 30_000;
 
 /** Loads more than `count` objects, or all. The previous rows stay while more are loaded. */
-function useObjects<T extends Named>(kind: Kind<T>, path: string, count: number) {
-  const last = useRef<{ path: string; count: number; items: T[] } | undefined>(undefined);
+function useObjects<T extends Named>(kind: Kind<T>, path: string | false, count: number, headers?: typeof VERDICTS) {
+  const last = useRef<{ path: string | false; count: number; items: T[] } | undefined>(undefined);
   const freshUntil = useRef(0);
   useEffect(
     () =>
@@ -33,10 +33,10 @@ function useObjects<T extends Named>(kind: Kind<T>, path: string, count: number)
       }),
     [],
   );
-  const { data, error } = useLoad(`${path} ${count}`, async () => {
+  const { data, error } = useLoad(path && `${path} ${count}`, async () => {
     if (last.current?.path === path && last.current.count === count && Date.now() < freshUntil.current)
       return last.current;
-    const items = await scan<T>(path, count, (item) => kind.keep?.(item) ?? true);
+    const items = await scan<T>(String(path), count, (item) => kind.keep?.(item) ?? true, headers);
     freshUntil.current = items.length > LIMIT_MAX ? Date.now() + LONG_RELOAD_MS : 0;
     return { path, count, items };
   });
@@ -50,6 +50,17 @@ function useObjects<T extends Named>(kind: Kind<T>, path: string, count: number)
   };
 }
 
+/** The rows appear at once, and get their verdicts when the probes have answered. */
+function useRows<T extends Named>(kind: Kind<T>, path: string, count: number) {
+  const list = useObjects(kind, path, count);
+  const probed = useObjects(kind, hasVerdicts(kind.path) && path, count, VERDICTS).data;
+  const data = useMemo(() => {
+    const verdicts = new Map(probed?.map((it) => [it.id, it.verdict]));
+    return list.data?.map((it): T => ({ ...it, verdict: verdicts.get(it.id) }));
+  }, [list.data, probed]);
+  return { ...list, data };
+}
+
 export function List<T extends Named>({ kind, siblings }: { kind: Kind<T>; siblings: ComponentChildren }) {
   const [typed, setTyped] = useState("");
   const [page, setPage] = useState(0);
@@ -57,7 +68,7 @@ export function List<T extends Named>({ kind, siblings }: { kind: Kind<T>; sibli
   const search = useSettled(typed.trim());
   const filter = /^[^=]+=[^=]+$/.test(search) ? { label: search } : { search };
   const path = url(`/v1/${kind.path}`, { ...filter, project: kind.owner === "project" ? scope.get() : "" });
-  const list = useObjects(kind, path, order ? Number.POSITIVE_INFINITY : Math.max((page + 1) * PAGE_ROWS, EAGER_MAX));
+  const list = useRows(kind, path, order ? Number.POSITIVE_INFINITY : Math.max((page + 1) * PAGE_ROWS, EAGER_MAX));
   const isEmpty = list.data?.length === 0 && !search && !typed;
   const onSearch = (event: { currentTarget: HTMLInputElement }) => {
     setTyped(event.currentTarget.value);
@@ -189,10 +200,10 @@ function columnsOf<T extends Named>(kind: Kind<T>): Column<T>[] {
       ),
       (it) => it.name,
     ],
-    phase !== undefined && [
+    (phase !== undefined || hasVerdicts(kind.path)) && [
       t("Status"),
-      (it) => <ServicePhase id={it.id} of={phase(it)} />,
-      (it) => phaseOf(shownPhase(it.id, phase(it))).text,
+      (it) => <ServicePhase item={it} own={phase?.(it)} />,
+      (it) => phaseOf(shownPhase(it, phase?.(it)) ?? "").text,
     ],
     ...kind.columns(),
     showsProject && [t("Project"), (it) => projectLabel(it.project), (it) => projectLabel(it.project)],

@@ -1,34 +1,70 @@
 // The verdict of a service: whether its clients are served, whatever its own phase says.
 import { city } from "../api/live";
+import type { Api, Named } from "../api/types";
+import { type Label, t } from "../i18n";
 import { phase } from "../i18n/words";
 import { useStore } from "../store";
 import { Said } from "./notices";
 import { Phase } from "./parts";
 
-/** A service that is starting has a phase that says so. */
-const problemOf = (id: string) =>
-  city.get()?.status.services?.problems.find((it) => it.id === id && it.state !== "starting");
+type Result = Pick<Api["ProbeResult"], "state" | "cause" | "reason" | "remedy">;
 
-/** An object's phase, unless that looks good although its clients are not served. */
-export const shownPhase = (id: string, own: string) => (phase(own).tone === "good" && problemOf(id)?.state) || own;
+export const hasVerdicts = (path: string) => ["apps", "databases", "load-balancers", "vms", "volumes"].includes(path);
 
-export function ServicePhase({ id, of }: { id: string; of: string }) {
-  useStore(city);
-  return <Phase of={shownPhase(id, of)} />;
+const PENDING: Record<Api["PendingChange"], Label> = {
+  release: "Deploying",
+  release_at_start: "New release at the next start",
+  size_at_start: "New size at the next start",
+  upgrade: "Upgrading",
+  restore: "Data is being restored",
+};
+
+/** The status names the failing services, and stands in for a verdict that is not loaded. */
+const resultOf = ({ id, verdict }: Named): Result | undefined =>
+  verdict ?? city.get()?.status.services?.problems.find((it) => it.id === id);
+
+const keywordOf = ({ state, cause = "" }: Result) => (["idle", "paused_by_user"].includes(cause) ? cause : state);
+
+/** A service's verdict, unless its own phase says the same more exactly, or is newer: a verdict waits for probes. */
+export function shownPhase(item: Named, own?: string): string | undefined {
+  const result = resultOf(item);
+  if (!result || !own) return own ?? (result && keywordOf(result));
+  if (["working", "stopped"].includes(result.state) || ["stopping", "stopped", "deleting"].includes(own)) return own;
+  return result.state === "starting" && phase(own).tone === "busy" ? own : keywordOf(result);
 }
 
-export function Verdict({ id }: { id: string }) {
+export function ServicePhase({ item, own }: { item: Named; own?: string }) {
   useStore(city);
-  const problem = problemOf(id);
-  if (!problem) return null;
+  const shown = shownPhase(item, own);
+  if (!shown) return null;
+  const pending = item.verdict?.pending.map((it) => t(PENDING[it])).filter((text) => text !== phase(shown).text);
   return (
-    <div class={`notice ${["down", "degraded"].includes(problem.state) ? "bad" : "warn"}`} role="status">
+    <span class="inline-list">
+      <Phase of={shown} />
+      {pending?.map((text) => (
+        <span key={text} class="badge busy">
+          {text}
+        </span>
+      ))}
+    </span>
+  );
+}
+
+/** Why the badge shows the verdict. A service that is starting needs no explanation. */
+export function Verdict({ item, own }: { item: Named; own?: string }) {
+  useStore(city);
+  const result = resultOf(item);
+  if (!result?.reason || result.state === "starting" || shownPhase(item, own) !== keywordOf(result)) return null;
+  return (
+    <div class={`notice ${["down", "degraded"].includes(result.state) ? "bad" : "warn"}`} role="status">
       <p>
-        <strong>{phase(problem.state).text}</strong>: <Said text={problem.reason} />
+        <strong>{phase(keywordOf(result)).text}</strong>: <Said text={result.reason} />
       </p>
-      <p>
-        <Said text={problem.remedy} />
-      </p>
+      {result.remedy && (
+        <p>
+          <Said text={result.remedy} />
+        </p>
+      )}
     </div>
   );
 }

@@ -1,7 +1,9 @@
 // The description and the detail page of a kind of object. A new kind needs a `Kind` and a line in shell/sections.ts.
 import type { ComponentChildren, ComponentType } from "preact";
+import { useMemo } from "preact/hooks";
 import { projectName, projects, scope } from "../api/access";
-import { useGet } from "../api/hooks";
+import { get, VERDICTS } from "../api/client";
+import { useGet, useLoad } from "../api/hooks";
 import type { Named } from "../api/types";
 import type { Place } from "../forms/common";
 import { type Label, t } from "../i18n";
@@ -11,7 +13,7 @@ import { List } from "./List";
 import { Empty, Loaded } from "./notices";
 import { Codes, type Fact, Facts, Link, PageHeader, Tabs, Time } from "./parts";
 import type { Column } from "./Table";
-import { ServicePhase, Verdict } from "./Verdict";
+import { hasVerdicts, ServicePhase, Verdict } from "./Verdict";
 
 type View<T> = (props: { item: T }) => ComponentChildren;
 
@@ -108,9 +110,11 @@ function Summary<T extends Named>({ kind, item }: { kind: Kind<T>; item: T }) {
 }
 
 function Detail<T extends Named>({ kind, id, tab }: { kind: Kind<T>; id: string; tab?: string }) {
-  const loading = useGet<T>(`/v1/${kind.path}/${encodeURIComponent(id)}`);
+  const path = `/v1/${kind.path}/${encodeURIComponent(id)}`;
+  const loading = useGet<T>(path);
+  const verdict = useLoad(hasVerdicts(kind.path) && path, () => get<T>(path, VERDICTS)).data?.verdict;
   const parent = { title: t(kind.title), route: kind.route ?? kind.path };
-  const item = loading.data;
+  const item = useMemo(() => loading.data && { ...loading.data, verdict }, [loading.data, verdict]);
   if (loading.error?.problem.status === 404) {
     return (
       <>
@@ -128,7 +132,7 @@ function Detail<T extends Named>({ kind, id, tab }: { kind: Kind<T>; id: string;
   ];
   const badge = (
     <>
-      {kind.phase && <ServicePhase id={item.id} of={kind.phase(item)} />}
+      <ServicePhase item={item} own={kind.phase?.(item)} />
       {item.protected && <span class="badge idle">{t("Protected")}</span>}
     </>
   );
@@ -137,7 +141,7 @@ function Detail<T extends Named>({ kind, id, tab }: { kind: Kind<T>; id: string;
       <PageHeader title={item.name} parent={parent} badge={badge}>
         <Actions of={kind.actions?.(item) ?? []} />
       </PageHeader>
-      <Verdict id={item.id} />
+      <Verdict item={item} own={kind.phase?.(item)} />
       {kind.Notice && <kind.Notice item={item} />}
       <Tabs label={item.name} tabs={links} />
       {current ? <current.View key={current.route} item={item} /> : <Summary kind={kind} item={item} />}

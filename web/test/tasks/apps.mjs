@@ -34,6 +34,21 @@ async function deploy(admin, name, values) {
   if (await admin.dialog.count()) await closeResult(admin);
 }
 
+/** Whatever the archive is called, the form follows the typed name. */
+async function typedNameDecides(admin) {
+  await admin.go("#/apps/deploy");
+  await choose(admin, file("wiki.zip", readFileSync(`${settings.share}/console-shop/shop.zip`)));
+  await admin.press("Deploy");
+  const access = admin.dialog.getByLabel("Who may open it");
+  await access.waitFor();
+  await admin.fill({ Name: "shop" });
+  await admin.dialog.getByText("shop exists already").waitFor();
+  await admin.dialog.locator("[name=replace]:invalid").waitFor();
+  assert.equal(await admin.dialog.getByLabel("Database", { exact: true }).inputValue(), "");
+  assert.equal(await access.count(), 0);
+  await admin.closeForm();
+}
+
 async function deployShop(admin) {
   await admin.go("#/apps/deploy");
   await choose(admin, await shopArchive(1));
@@ -43,6 +58,37 @@ async function deployShop(admin) {
   await deploy(admin, "shop", {});
   await serves("shop", "", "Umbrella");
   await shell("scpctl app run shop -- test ! -e shop.sql");
+  await typedNameDecides(admin);
+}
+
+/** Verdicts arrive only after `answerProbes()`, and say that every service is down. */
+function failProbes() {
+  const original = window.fetch;
+  const { promise, resolve } = Promise.withResolvers();
+  window.answerProbes = resolve;
+  window.fetch = async (path, init) => {
+    const response = await original(path, init);
+    if (!new Headers(init?.headers).has("X-Scp-Verdicts")) return response;
+    const body = await response.json();
+    for (const { verdict } of body.items ?? [body]) Object.assign(verdict, { state: "down", reason: "it answers 500" });
+    await promise;
+    return Response.json(body);
+  };
+}
+
+async function showVerdict(admin) {
+  await admin.page.evaluate(failProbes);
+  try {
+    await admin.go("#/apps");
+    await admin.row("shop").waitFor();
+    await admin.page.evaluate(() => window.answerProbes());
+    await admin.row("shop").locator(".badge", { hasText: "Down" }).waitFor();
+    await admin.row("shop").locator("a.name").click();
+    await admin.badge("Down");
+    await admin.main.getByText("it answers 500").waitFor();
+  } finally {
+    await admin.page.reload();
+  }
 }
 
 async function transferFiles(admin) {
@@ -68,8 +114,13 @@ async function addCronJob(admin) {
   await openTab(admin, "apps", "shop", "Cron jobs");
   await admin.submit("Add a cron job", { Name: "report", Command: "echo $((6 * 7)) orders | tee uploads/report.bin" });
   await shows("app show shop", (it) => it.cron.report?.schedule === "CRON_TZ=Europe/Lisbon 30 2 * * *");
+  await admin.press("Edit", admin.row("report"));
+  await admin.fill({ Schedule: "0 0 30 2 *" });
+  await admin.dialog.getByLabel("Command", { exact: true }).focus();
+  await admin.dialog.locator(".field:has([name=schedule]) .field-error", { hasText: "never runs" }).waitFor();
+  await admin.closeForm();
   await admin.submit("Run now");
-  await admin.main.getByRole("table").getByText("Succeeded").first().waitFor();
+  await admin.main.getByRole("table", { name: "Cron jobs" }).getByText("Succeeded").waitFor();
   await admin.main.getByLabel("Follow").check();
   await admin.main.locator(".log").getByText("42 orders").waitFor();
   await serves("shop", "uploads/report.bin", "42 orders");
@@ -153,6 +204,10 @@ async function deployImage(admin) {
   await deploy(admin, "box", { "Memory of each instance (MiB)": "64" });
   await serves("box", "image", "box:1");
   await admin.submit("Stop");
+  await admin.tab("Variables");
+  await admin.submit("Set a variable", { Name: "MAIL-FROM", Value: "box@town.example" });
+  await admin.main.getByText("is deployed when the application starts").waitFor();
+  await admin.badge("New release at the next start");
 }
 
 const COMPOSE = `x-box: &box {image: "${HOST}:5000/box:1", mem_limit: 64m, stop_grace_period: 1s, volumes: ["site:/data"]}
@@ -230,6 +285,7 @@ async function acceptLogin(admin) {
 const needs = ["deploy-shop"];
 export const tasks = [
   { name: "deploy-shop", run: deployShop },
+  { name: "show-verdict", needs, run: showVerdict },
   { name: "transfer-files", needs, run: transferFiles },
   { name: "add-cron-job", needs, run: addCronJob },
   { name: "open-shell", needs, run: openShell },

@@ -29,6 +29,13 @@ async function rollBackAndSetVariable(admin) {
   await admin.tab("Variables");
   await admin.submit("Set a variable", { Name: "MOTTO", Value: "it's $5" });
   await shows("app show guestbook", (it) => it.env.includes("MOTTO"));
+  const exact = " two  blanks\nand a line ";
+  await admin.submit("Edit", { Value: exact }, admin.row("MOTTO"));
+  await admin.row("MOTTO").getByRole("button", { name: "Edit" }).click();
+  assert.equal(await admin.dialog.getByLabel("Value", { exact: true }).inputValue(), exact);
+  await admin.closeForm();
+  await admin.press("Show the values");
+  assert.equal(await admin.row("MOTTO").getByText("and a line").innerText(), exact);
 }
 
 async function addHostName(admin) {

@@ -4,6 +4,7 @@ export type Texts = Record<string, [pt: string, es: string, el: string]>;
 
 export type AreaMessage =
   | keyof typeof import("./apps").texts
+  | keyof typeof import("./app-pages").texts
   | keyof typeof import("./city").texts
   | keyof typeof import("./forms").texts
   | keyof typeof import("./health").texts

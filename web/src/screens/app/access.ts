@@ -5,29 +5,37 @@ import { type Field, selectField, type Values } from "../../forms/model";
 import { t } from "../../i18n";
 
 type Key = "access" | "groups" | "networks";
+export type Access = Values<Key>;
 type Rule = Api["StaffOnly"] | null | undefined;
 
 export const accessOf = (rule: Rule) => (rule ? t("Staff only") : t("Everybody"));
 
+export const accessValues = (rule?: Rule): Access => ({
+  access: rule ? "staff" : "public",
+  groups: rule?.groups?.join("\n") ?? "",
+  networks: rule?.networks?.join(", ") ?? "",
+});
+
 export function accessFields(rule?: Rule): Record<Key, Field> {
+  const initial = accessValues(rule);
   const shared = { optional: true, when: (it: Values) => it.access === "staff" } as const;
   const choices = [
     { value: "public", text: t("Everybody") },
     { value: "staff", text: t("Staff only") },
   ];
   return {
-    access: selectField(t("Who may open it"), choices, rule ? "staff" : "public"),
+    access: selectField(t("Who may open it"), choices, initial.access),
     groups: {
       ...shared,
       label: t("Directory groups"),
       type: "lines",
-      initial: rule?.groups?.join("\n"),
+      initial: initial.groups,
       hint: t("One on each line. Visitors log in, and must be in one of them."),
     },
     networks: {
       ...shared,
       label: t("Office networks"),
-      initial: rule?.networks?.join(", "),
+      initial: initial.networks,
       placeholder: "192.168.1.0/24",
       hint: t("With groups and networks, a visitor needs both."),
     },
@@ -41,15 +49,19 @@ const groupsOf = (text: string) =>
     .map((it) => it.trim())
     .filter(Boolean);
 
-export const accessOptions = ({ groups, networks }: Values<Key>): Words => [
+export const accessOptions = ({ groups, networks }: Access): Words => [
   groupsOf(groups).map((it) => option("--staff-group", it)),
   option("--staff-network", splitList(networks).join()),
 ];
 
 /** Two empty lists make a site public, so they are refused for staff. */
-export function accessRule(it: Values<Key>): Api["StaffOnly"] {
-  const [groups, networks] = [groupsOf(it.groups), splitList(it.networks)];
-  if (it.access === "staff" && groups.length + networks.length === 0)
-    throw new Error(t("Name at least one group or network."));
-  return { groups, networks };
+export const ruleFault = (it: Access) =>
+  it.access === "staff" &&
+  groupsOf(it.groups).length + splitList(it.networks).length === 0 &&
+  t("Name at least one group or network.");
+
+export function accessRule(it: Access): Api["StaffOnly"] {
+  const fault = ruleFault(it);
+  if (fault) throw new Error(fault);
+  return { groups: groupsOf(it.groups), networks: splitList(it.networks) };
 }

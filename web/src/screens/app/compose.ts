@@ -2,6 +2,7 @@
 import type { Api } from "../../api/types";
 import { option, readPairs, splitList, type Words } from "../../forms/command";
 import { action, advanced, checkboxField, type Field, section, type Values } from "../../forms/model";
+import { pairsField } from "../../forms/settings";
 import { t } from "../../i18n";
 import type { Source } from "./source";
 
@@ -23,11 +24,7 @@ export function composeFields(staged: Staged) {
       placeholder: "web:80",
       hint: t("Empty: as configured or detected."),
     }),
-    variables: of({
-      label: t("Values in addition to .env"),
-      type: "lines",
-      hint: t("One on each line, such as SITE_NAME=Market."),
-    }),
+    variables: of(pairsField(t("Values in addition to .env"), {}, t("One on each line, such as SITE_NAME=Market."))),
     profiles: of(advanced({ label: t("Profiles") })),
     managed: of(advanced({ label: t("Services that become managed databases") })),
     containers: of(advanced({ label: t("Databases that stay containers") })),

@@ -1,17 +1,18 @@
 // The databases and shares of an application.
 import { may } from "../../api/access";
 import { writtenAt } from "../../api/app-files";
-import { get, url } from "../../api/client";
+import { get, getTagged, sendCall, url } from "../../api/client";
 import type { Api, App, Database, Volume } from "../../api/types";
 import { fileArgument, on, option } from "../../forms/command";
-import { action, destructive, type Field } from "../../forms/model";
-import { operate } from "../../forms/operation";
+import { action, destructive, type Field, type Values } from "../../forms/model";
+import { operation, perform } from "../../forms/operation";
 import { t } from "../../i18n";
 import { ActionButton } from "../../ui/Actions";
 import { Codes, Link, Section } from "../../ui/parts";
 import { Table } from "../../ui/Table";
 import { changeApp, databaseUserField } from "../app-forms";
 import { ENGINES } from "../database-forms";
+import { AcceptedLogins } from "./logins";
 
 const choiceField = <T extends Api["Reference"]>(
   label: string,
@@ -28,10 +29,15 @@ const choiceField = <T extends Api["Reference"]>(
   },
 });
 
+const bindCall = (app: App, database: NonNullable<Api["AppPush"]["databases"]>[number]) =>
+  operation("/v1/operations", {
+    push: { name: app.name, project: app.project?.id, databases: [database] } satisfies Api["AppPush"],
+  });
+
 const bind = (app: App) =>
   action(t("Connect a database"), () => ({
     title: `${t("Connect a database")}: ${app.name}`,
-    intro: `${t("It replaces a connected database of the same engine, whose data stays.")} ${t("This creates a new release.")}`,
+    intro: t("It replaces a connected database of the same engine, whose data stays."),
     fields: {
       name: choiceField(t("Database"), "/v1/databases", app, ({ id }) =>
         app.databases.every((it) => it.database.id !== id),
@@ -39,6 +45,7 @@ const bind = (app: App) =>
       user: databaseUserField(),
     },
     command: ({ name, user }) => on("app bind", app, name, option("--db-user", user)),
+    preview: ({ name, user }) => bindCall(app, { name, user: user || undefined }),
     async run({ name, user }, context) {
       const project = app.project?.id;
       const { engine, databases } = await get<Database>(url(`/v1/databases/${name}`, { project }));
@@ -52,29 +59,35 @@ const bind = (app: App) =>
         scheme: old?.scheme,
         schema: databases.find((it) => it === old?.schema),
       };
-      const push = { name: app.name, project, databases: [database] } satisfies Api["AppPush"];
-      await operate("/v1/operations", { push }, context);
+      await perform(bindCall(app, database), context);
     },
   }));
 
 const unbind = (app: App, { database }: Api["AppDatabase"]) =>
   destructive(t("Disconnect"), () => ({
     title: `${t("Disconnect")}: ${database.name}`,
-    loses: () => t("A new release starts without access to this data. The data stays."),
     command: () => on("app unbind", app, database.name),
-    run: () => changeApp(app, { unbind: [database.id] }),
+    requests: () => changeApp(app, { unbind: [database.id] }),
   }));
+
+const mountCall = (app: App, path: string, ...added: Api["AppMount"][]) =>
+  changeApp(app, { mounts: [...app.mounts.filter((it) => it.path !== path), ...added] });
 
 /** A change replaces all mounts, so it starts from the present ones. */
 async function changeMount(app: App, path: string, ...added: Api["AppMount"][]) {
-  const { mounts } = await get<App>(`/v1/apps/${app.id}`);
-  await changeApp(app, { mounts: [...mounts.filter((it) => it.path !== path), ...added] });
+  const { body, tag } = await getTagged(`/v1/apps/${app.id}`);
+  await sendCall({ ...mountCall(body as App, path, ...added), ifMatch: tag });
 }
+
+const mountOf = ({ share, path, directory }: Values<"share" | "path" | "directory">) => ({
+  share,
+  path: path.replace(/^(\/app|\.)\/|\/+$/g, ""),
+  directory: directory.replace(/^\/+|\/+$/g, ""),
+});
 
 const mount = (app: App) =>
   action(t("Mount a share"), () => ({
     title: `${t("Mount a share")}: ${app.name}`,
-    intro: t("This creates a new release."),
     fields: {
       share: choiceField<Volume>(
         t("Share"),
@@ -82,29 +95,30 @@ const mount = (app: App) =>
         app,
         (it) => !!it.share && it.name !== app.persistent_share,
       ),
-      path: { label: t("Path in the application"), placeholder: "documents" },
+      path: { label: t("Path in the application"), placeholder: "documents", apiName: "mounts" },
       directory: { label: t("Path in the share"), optional: true, hint: t("Empty: the whole share.") },
     },
     command: (it) =>
       on("app mount", app, fileArgument(it.path), "--share", it.share, option("--directory", it.directory)),
-    async run({ share, ...it }) {
-      const path = it.path.replace(/^(\/app|\.)\/|\/+$/g, "");
-      const hidden = await writtenAt(app, path);
+    preview: (it) => mountCall(app, mountOf(it).path, mountOf(it)),
+    async run(it) {
+      const added = mountOf(it);
+      const hidden = await writtenAt(app, added.path);
       if (hidden)
         throw new Error(
           t("The share would hide files that the application has written: {path}. Choose another path.", {
             path: hidden,
           }),
         );
-      return changeMount(app, path, { path, share, directory: it.directory.replace(/^\/+|\/+$/g, "") });
+      return changeMount(app, added.path, added);
     },
   }));
 
 const unmount = (app: App, { path }: Api["AppMount"]) =>
   destructive(t("Unmount"), () => ({
     title: `${t("Unmount")}: ${path}`,
-    loses: () => t("A new release starts without access to this data. The data stays."),
     command: () => on("app unmount", app, fileArgument(path)),
+    preview: () => mountCall(app, path),
     run: () => changeMount(app, path),
   }));
 
@@ -123,6 +137,7 @@ export const Data = ({ item }: { item: App }) => (
         ]}
       />
     </Section>
+    <AcceptedLogins app={item} />
     <Section title={t("Shares")} aside={<ActionButton action={may.change(item) && mount(item)} />}>
       {item.persistent_share && (
         <p class="muted">

@@ -1,10 +1,12 @@
 // Cron jobs, and tasks with their output.
 import { useState } from "preact/hooks";
 import { may } from "../../api/access";
-import { send, url } from "../../api/client";
+import { call, url } from "../../api/client";
 import { isActive } from "../../api/task";
 import type { Api, App } from "../../api/types";
 import { on, option } from "../../forms/command";
+import { pathOf } from "../../forms/common";
+import { editing } from "../../forms/edit";
 import { action, destructive, type Field, nameField, orNone, selectField } from "../../forms/model";
 import { t } from "../../i18n";
 import { timeZone } from "../../i18n/format";
@@ -13,7 +15,7 @@ import { Log } from "../../ui/Log";
 import { Said } from "../../ui/notices";
 import { Ago, Codes, Phase, Section } from "../../ui/parts";
 import { Table } from "../../ui/Table";
-import { changeApp } from "../app-forms";
+import { APPS, changeApp, choicesOf, zoneField } from "../app-forms";
 
 type Task = Api["AppTask"];
 type Job = ReturnType<typeof jobsOf>[number];
@@ -24,81 +26,99 @@ const jobsOf = (app: App) =>
     return { name, zone, schedule, command, last: app.tasks.findLast((it) => it.cron === name) };
   });
 
-const choicesOf = (names: string[]) => [...new Set(names)].map((value) => ({ value, text: value }));
 const commandField = (initial?: string): Field => ({ label: t("Command"), initial, placeholder: "php cron.php" });
 
-const editJob = (app: App, label: string, job?: Job) =>
-  action(label, () => ({
-    title: `${label}: ${job?.name ?? app.name}`,
+type Entry = Pick<Job, "command" | "schedule" | "zone">;
+
+const jobFields = (job?: Entry) => ({
+  command: commandField(job?.command),
+  schedule: {
+    label: t("Schedule"),
+    initial: job?.schedule ?? "30 2 * * *",
+    hint: t("Minute, hour, day, month and weekday. 30 2 * * * is daily at 02:30; */5 * * * * is every five minutes."),
+  },
+  zone: zoneField(job?.zone ?? timeZone()),
+});
+
+const jobCommand = (app: App, name: string, { command, schedule, zone }: Entry) => [
+  on("app cron add", app, name, option("--schedule", schedule), "--time-zone", zone),
+  "--",
+  command,
+];
+
+/** UTC is stated too: without a zone, the server would choose one. */
+const saveJob = (app: App, name: string, { command, schedule, zone }: Entry) =>
+  changeApp(app, { cron: { [name]: { command, schedule: `CRON_TZ=${zone} ${schedule}` } } });
+
+const addJob = (app: App) =>
+  action(t("Add a cron job"), () => ({
+    title: `${t("Add a cron job")}: ${app.name}`,
     verb: t("Save"),
     fields: {
-      name: !job && nameField(),
-      command: commandField(job?.command),
-      schedule: {
-        label: t("Schedule"),
-        initial: job?.schedule ?? "30 2 * * *",
-        hint: t(
-          "Minute, hour, day, month and weekday. 30 2 * * * is daily at 02:30; */5 * * * * is every five minutes.",
-        ),
+      name: {
+        ...nameField(),
+        apiName: "cron",
+        check: (name) => Object.hasOwn(app.cron, name) && t("{name} exists already.", { name }),
       },
-      zone: selectField(
-        t("Time zone"),
-        choicesOf([job?.zone ?? timeZone(), "UTC", ...Intl.supportedValuesOf("timeZone")]),
-      ),
+      ...jobFields(),
     },
-    command: (it) => [
-      on("app cron add", app, job?.name ?? it.name, option("--schedule", it.schedule), "--time-zone", it.zone),
-      "--",
-      it.command,
-    ],
-    async run({ name, command, schedule, zone }) {
-      if (Object.hasOwn(app.cron, name)) throw new Error(t("{name} exists already.", { name }));
-      const inZone = zone === "UTC" ? schedule : `CRON_TZ=${zone} ${schedule}`;
-      await changeApp(app, { cron: { [job?.name ?? name]: { command, schedule: inZone } } });
-    },
+    command: (it) => jobCommand(app, it.name, it),
+    requests: (it) => saveJob(app, it.name, it),
   }));
+
+function editJob(app: App, job: Job) {
+  const jobIn = (now: App) => jobsOf(now).find((it) => it.name === job.name);
+  return editing<App, Entry>(t("Edit"), {
+    title: `${t("Edit")}: ${job.name}`,
+    read: pathOf(APPS, app),
+    fields: (now) => jobFields(jobIn(now)),
+    command: (changed, now) => jobCommand(app, job.name, { ...job, ...jobIn(now), ...changed }),
+    requests: (_changed, _now, all) => saveJob(app, job.name, all),
+  });
+}
 
 const removeJob = (app: App, { name }: Job) =>
   destructive(t("Remove"), () => ({
     title: `${t("Remove")}: ${name}`,
-    loses: () => t("This job no longer runs."),
     command: () => on("app cron remove", app, name),
-    run: () => changeApp(app, { remove_cron: [name] }),
+    requests: () => changeApp(app, { remove_cron: [name] }),
   }));
 
-function runTask(app: App, label: string, onStart: (task: Task) => void, job?: Job) {
+const taskCall = (app: App, body: Api["AppTaskCreate"]) => call("POST", `/v1/apps/${app.id}/tasks`, body);
+
+const runJob = (app: App, { name }: Job, onStart: (task: Task) => void) =>
+  action(t("Run now"), () => ({
+    title: `${t("Run now")}: ${name}`,
+    command: () => on("app cron run", app, name),
+    requests: () => taskCall(app, { cron: name }),
+    done: (task: Task) => void onStart(task),
+  }));
+
+function runTask(app: App, onStart: (task: Task) => void) {
   const services = choicesOf(Object.keys(app.program.services ?? {}));
-  return action(label, () => ({
-    title: `${label}: ${job?.name ?? app.name}`,
+  return action(t("Run a command"), () => ({
+    title: `${t("Run a command")}: ${app.name}`,
     fields: {
-      command: commandField(job?.command),
+      command: commandField(),
       service: services.length > 0 && orNone(selectField(t("Service"), services), t("Default")),
     },
     command: (it) => [on("app run", app, option("--service", it.service)), "--", it.command],
-    run: ({ command, service }) =>
-      send<Task>("POST", `/v1/apps/${app.id}/tasks`, { command, service: service || undefined }).then(onStart),
+    requests: ({ command, service }) => taskCall(app, { command, service: service || undefined }),
+    done: (task: Task) => void onStart(task),
   }));
 }
 
 const cancel = (app: App, { number }: Task) =>
   destructive(t("Stop"), () => ({
     title: `${t("Stop")}: ${t("Task {number}", { number })}`,
-    loses: () => t("The command ends without finishing its work."),
     command: () => on("app cancel", app, String(number)),
-    run: () => send("DELETE", `/v1/apps/${app.id}/tasks/${number}`),
+    requests: () => call("DELETE", `/v1/apps/${app.id}/tasks/${number}`),
   }));
 
 function CronJobs({ app, onStart }: { app: App; onStart(task: Task): void }) {
-  const actions = (it: Job) => [
-    runTask(app, t("Run now"), onStart, it),
-    editJob(app, t("Edit"), it),
-    removeJob(app, it),
-  ];
+  const actions = (it: Job) => [runJob(app, it, onStart), editJob(app, it), removeJob(app, it)];
   return (
-    <Section
-      title={t("Cron jobs")}
-      aside={<ActionButton action={may.change(app) && editJob(app, t("Add a cron job"))} />}
-    >
+    <Section title={t("Cron jobs")} aside={<ActionButton action={may.change(app) && addJob(app)} />}>
       <Table
         label={t("Cron jobs")}
         rows={jobsOf(app)}
@@ -154,10 +174,7 @@ export function Jobs({ item }: { item: App }) {
           />
         </Section>
       )}
-      <Section
-        title={t("Tasks")}
-        aside={<ActionButton action={may.change(item) && runTask(item, t("Run a command"), choose)} />}
-      >
+      <Section title={t("Tasks")} aside={<ActionButton action={may.change(item) && runTask(item, choose)} />}>
         <Table
           label={t("Tasks")}
           rows={item.tasks.filter((it) => !it.terminal || isActive(it)).reverse()}

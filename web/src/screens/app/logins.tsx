@@ -2,7 +2,7 @@
 import { may } from "../../api/access";
 import type { Api, App } from "../../api/types";
 import { on } from "../../forms/command";
-import { action } from "../../forms/model";
+import { action, destructive } from "../../forms/model";
 import { t } from "../../i18n";
 import { ActionButton } from "../../ui/Actions";
 import { Codes, Section, Time } from "../../ui/parts";
@@ -12,17 +12,40 @@ import { changeApp } from "../app-forms";
 const accept = (app: App, { number, user, database }: Api["UnknownLogin"]) =>
   action(t("Accept the login"), () => ({
     title: `${t("Accept the login")}: ${[user, database].filter(Boolean).join(", ")}`,
-    intro: (
-      <p class="notice warn">
-        {t(
-          "This login will reach the live data. A visitor's wrong password is listed too, so accept only the application's own.",
-        )}
-      </p>
-    ),
+    warning: () =>
+      t(
+        "This login will reach the live data. A visitor's wrong password is listed too, so accept only the application's own.",
+      ),
     manual: "operating/database-logins",
     command: () => on("app login accept", app, String(number)),
-    run: () => changeApp(app, { accept_logins: [number] }),
+    requests: () => changeApp(app, { accept_logins: [number] }),
   }));
+
+const forget = (app: App, name: string) =>
+  destructive(t("Remove"), () => ({
+    title: `${t("Remove")}: ${name}`,
+    manual: "operating/database-logins",
+    command: () => on("app login forget", app, name),
+    requests: () => changeApp(app, { forget_logins: [name] }),
+  }));
+
+export function AcceptedLogins({ app }: { app: App }) {
+  const rows = [...new Set([...(app.logins?.users ?? []), ...(app.logins?.names ?? [])])];
+  if (rows.length === 0) return null;
+
+  return (
+    <Section title={t("Accepted users and database names")}>
+      <Table
+        label={t("Accepted users and database names")}
+        rows={rows}
+        columns={[
+          [t("Name"), (name) => <Codes of={[name]} />],
+          may.change(app) && ["", (name) => <ActionButton action={forget(app, name)} look="small" />],
+        ]}
+      />
+    </Section>
+  );
+}
 
 export function UnknownLogins({ app }: { app: App }) {
   const rows = app.logins?.unknown ?? [];

@@ -3,7 +3,9 @@ import { may } from "../../api/access";
 import { url } from "../../api/client";
 import type { Api, App } from "../../api/types";
 import { on, size } from "../../forms/command";
-import { action, numberField } from "../../forms/model";
+import { pathOf } from "../../forms/common";
+import { editing } from "../../forms/edit";
+import { numberField } from "../../forms/model";
 import { t } from "../../i18n";
 import { mib } from "../../i18n/format";
 import { go, href, route } from "../../route";
@@ -13,7 +15,7 @@ import { Log } from "../../ui/Log";
 import { Said } from "../../ui/notices";
 import { Codes, Phase, Section } from "../../ui/parts";
 import { Table } from "../../ui/Table";
-import { changeApp } from "../app-forms";
+import { APPS, changeApp } from "../app-forms";
 
 type Service = Api["AppServiceStatus"];
 
@@ -47,13 +49,16 @@ export const AppLog = ({ item }: { item: App }) => (
 
 const limitMemory = (app: App, { name, memory_mib }: Service) =>
   app.program.services?.[name] &&
-  action(t("Resize"), () => ({
+  editing<App, { memory: number }>(t("Resize"), {
     title: `${t("Resize")}: ${name}`,
-    intro: t("All services of the application restart."),
-    fields: { memory: numberField(`${t("Memory")} (MiB)`, memory_mib, 32) },
+    read: pathOf(APPS, app),
+    fields(now) {
+      const present = now.services?.find((it) => it.name === name)?.memory_mib ?? memory_mib;
+      return { memory: { ...numberField(`${t("Memory")} (MiB)`, present, 32), apiName: "service_memory_mib" } };
+    },
     command: ({ memory }) => on("app scale", app, "--service", name, "--memory", size(Number(memory))),
-    run: ({ memory }) => changeApp(app, { service_memory_mib: { [name]: Number(memory) } }),
-  }));
+    requests: (_changed, _now, { memory }) => changeApp(app, { service_memory_mib: { [name]: memory } }),
+  });
 
 const memory = ({ memory_used_mib: used, memory_mib: total }: Service) =>
   used == null ? mib(total) : t("{used} of {total}", { used: mib(used), total: mib(total) });

@@ -1,0 +1,52 @@
+// Verdicts, pending changes, and the settings of applications: English, then Portuguese, Spanish and Greek.
+import type { Texts } from ".";
+
+export const texts = {
+  "Paused by a user": [
+    "Em pausa por ordem de um utilizador",
+    "En pausa por orden de un usuario",
+    "Σε παύση από χρήστη",
+  ],
+  "Nothing to serve": ["Nada para servir", "Nada que servir", "Τίποτα προς εξυπηρέτηση"],
+  "New release at the next start": [
+    "Nova versão no próximo arranque",
+    "Nueva versión en el próximo arranque",
+    "Νέα έκδοση στην επόμενη εκκίνηση",
+  ],
+  "New size at the next start": [
+    "Novo tamanho no próximo arranque",
+    "Nuevo tamaño en el próximo arranque",
+    "Νέο μέγεθος στην επόμενη εκκίνηση",
+  ],
+  "Data is being restored": ["Dados em restauro", "Restaurando los datos", "Επαναφορά δεδομένων σε εξέλιξη"],
+  "Release {number} is deployed when the application starts.": [
+    "A versão {number} é instalada quando a aplicação arrancar.",
+    "La versión {number} se despliega cuando arranque la aplicación.",
+    "Η έκδοση {number} θα εγκατασταθεί όταν ξεκινήσει η εφαρμογή.",
+  ],
+  "Serve its name below the city's domain": [
+    "Servir o seu nome sob o domínio da cidade",
+    "Servir su nombre bajo el dominio de la ciudad",
+    "Εξυπηρέτηση του ονόματός της κάτω από τον τομέα της πόλης",
+  ],
+  "Serve plain HTTP too": [
+    "Servir também HTTP simples",
+    "Servir también HTTP sin cifrar",
+    "Εξυπηρέτηση και απλού HTTP",
+  ],
+  "Locale of its processes": [
+    "Configuração regional dos seus processos",
+    "Configuración regional de sus procesos",
+    "Τοπικές ρυθμίσεις των διεργασιών της",
+  ],
+  "Additional Debian packages": [
+    "Pacotes Debian adicionais",
+    "Paquetes de Debian adicionales",
+    "Πρόσθετα πακέτα Debian",
+  ],
+  "Accepted users and database names": [
+    "Utilizadores e nomes de bases de dados aceites",
+    "Usuarios y nombres de bases de datos aceptados",
+    "Αποδεκτοί χρήστες και ονόματα βάσεων δεδομένων",
+  ],
+} satisfies Texts;

@@ -1,6 +1,6 @@
 // Other cities: treaties, and what those allow this city to see.
 import { may } from "../api/access";
-import { getConfirmed, saveFile, send } from "../api/client";
+import { call, getConfirmed, saveFile, send } from "../api/client";
 import { useLoad } from "../api/hooks";
 import type { Api, Page } from "../api/types";
 import { on, option } from "../forms/command";
@@ -104,16 +104,15 @@ function actions(treaty: Treaty) {
   return [
     action(label, () => ({
       title: `${label}: ${treaty.name}`,
-      intro: t("While a treaty is suspended, neither city can query the other."),
       command: () => on(suspended ? "federate suspend" : "federate resume", treaty),
-      run: () => send("PATCH", path, { suspended } satisfies Api["TreatyChange"]),
+      requests: () => call("PATCH", path, { suspended } satisfies Api["TreatyChange"]),
     })),
     destructive(t("End the treaty"), () => ({
       title: `${t("End the treaty")}: ${treaty.name}`,
-      loses: () => t("Neither city can query the other until both sign a new treaty."),
       confirm: () => treaty.name,
       command: () => on("federate leave", treaty),
-      run: () => send("DELETE", path).then(() => thenOpen("cities")),
+      requests: () => call("DELETE", path),
+      done: () => thenOpen("cities"),
     })),
   ];
 }

@@ -1,5 +1,5 @@
 // The import and the export of dumps.
-import { send, url, withKey } from "../api/client";
+import { call, url, withKey } from "../api/client";
 import { useItems } from "../api/hooks";
 import type { Api, Database } from "../api/types";
 import { fileArgument, on, option } from "../forms/command";
@@ -13,17 +13,14 @@ import {
   selectField,
   thenShow,
 } from "../forms/model";
-import { operate, report, storeFile } from "../forms/operation";
+import { operate, operation, report, storeFile } from "../forms/operation";
 import { t } from "../i18n";
-import { store, useStore } from "../store";
 import { ActionButton, Actions } from "../ui/Actions";
 import { Loaded, Said } from "../ui/notices";
 import { Phase, Section, Time } from "../ui/parts";
 import { Table } from "../ui/Table";
 
 type Operation = Api["Operation"];
-const FILE_KEPT_MS = 86_400_000;
-const deleted = store<string[]>([]);
 
 const innerField = ({ databases }: Database, ...first: Choice[]) =>
   databases.length > 1 && {
@@ -31,9 +28,8 @@ const innerField = ({ databases }: Database, ...first: Choice[]) =>
     ...(first.length > 0 && { optional: true as const }),
   };
 const fileName = (database: Database) => `${database.name}.${database.engine === "mysql" ? "sql" : "dump"}`;
-const fileOf = (it: Operation) => (it.report.result as { file?: string } | undefined)?.file;
 
-const Download = ({ database, file }: { database: Database; file?: string }) => (
+const Download = ({ database, file }: { database: Database; file: string }) => (
   <a href={withKey(`/v1/files/${file}`)} download={fileName(database)}>
     {t("Download {name}", { name: fileName(database) })}
   </a>
@@ -42,9 +38,9 @@ const Download = ({ database, file }: { database: Database; file?: string }) => 
 const importDump = (database: Database) =>
   action(t("Import a dump"), () => ({
     title: `${t("Import a dump")}: ${database.name}`,
-    intro: (
-      <p class="notice warn">{t("A dump can replace existing tables. To keep them, import it into a new database.")}</p>
-    ),
+    // A dry run needs the uploaded file.
+    warning: () => t("A dump can replace existing tables. To keep them, import it into a new database."),
+    confirm: ({ replace }) => !!replace && database.name,
     manual: "operating/dumps",
     fields: {
       file: fileField(t("Database dump")),
@@ -81,33 +77,28 @@ const exportDump = (database: Database) =>
     manual: "operating/dumps",
     fields: { inner: innerField(database, { value: "", text: t("All") }) },
     command: ({ inner }) => on("db export", database, fileName(database), option("--database", inner)),
-    async run({ inner }, context) {
+    requests({ inner }) {
       const dump_export: Api["DumpExport"] = { from: { name: database.id, database: inner || undefined } };
-      const { response, notes } = await operate("/v1/operations", { dump_export }, context);
-      return thenShow(
+      return operation("/v1/operations", { dump_export });
+    },
+    done: ({ stored_file }: Operation, _, notes) =>
+      thenShow(
         <>
           {report(t("The dump is ready."), notes)}
-          <Download database={database} file={fileOf(response)} />
+          {stored_file && <Download database={database} file={stored_file} />}
         </>,
-      );
-    },
+      ),
   }));
 
 const deleteDump = (file: string) =>
   destructive(t("Delete the dump"), () => ({
     title: t("Delete the dump"),
-    loses: () => t("The dump can no longer be downloaded. The database is not changed."),
     command: () => false,
-    run: () => send("DELETE", `/v1/files/${file}`).then(() => deleted.set([...deleted.get(), file])),
+    requests: () => call("DELETE", `/v1/files/${file}`),
   }));
 
 export function Dumps({ item }: { item: Database }) {
   const operations = useItems<Operation>(url("/v1/operations", { name: item.name, project: item.project?.id }));
-  const gone = useStore(deleted);
-  const stored = (it: Operation) =>
-    gone.includes(fileOf(it) ?? "") || Date.now() - Date.parse(it.ended_at ?? "") > FILE_KEPT_MS
-      ? undefined
-      : fileOf(it);
   return (
     <Section title={t("Import and export")} aside={<Actions of={[importDump(item), exportDump(item)]} />}>
       <Loaded from={operations}>
@@ -135,8 +126,8 @@ export function Dumps({ item }: { item: Database }) {
                   </>
                 ),
               ],
-              [t("File"), (it) => stored(it) && <Download database={item} file={stored(it)} />],
-              ["", (it) => <ActionButton action={!!stored(it) && deleteDump(stored(it) ?? "")} look="small" />],
+              [t("File"), (it) => it.stored_file && <Download database={item} file={it.stored_file} />],
+              ["", (it) => <ActionButton action={!!it.stored_file && deleteDump(it.stored_file)} look="small" />],
             ]}
           />
         )}

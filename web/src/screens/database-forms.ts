@@ -1,23 +1,30 @@
 // What can be done with a database.
 import { may } from "../api/access";
-import { get, send } from "../api/client";
+import { call, get, sendCall } from "../api/client";
 import { city, hasOneServer } from "../api/live";
 import type { Api, Database } from "../api/types";
 import { gibToMib, inProject, on, option, size } from "../forms/command";
 import { lifecycle, type Place, pathOf, showSecret } from "../forms/common";
+import { editing, setting } from "../forms/edit";
 import {
   action,
   advanced,
+  checkboxField,
   destructive,
   formPassword,
   nameField,
   numberField,
+  objectField,
+  orNone,
   projectField,
   selectField,
   sizeField,
+  type Values,
 } from "../forms/model";
+import { listField, switchField } from "../forms/settings";
 import { t } from "../i18n";
 import { fromLocalInput, localInput, timeZone } from "../i18n/format";
+import { encrypting } from "./volume-forms";
 
 export const DATABASES: Place = { path: "databases", noun: "db" };
 export const ENGINES = [
@@ -40,41 +47,38 @@ export function connectionUrl(database: Database, login: string): string {
   return `${database.engine}://${login}@${database.dns_name}:${database.port}/${main}`;
 }
 
-async function create(order: Omit<Api["DatabaseCreate"], "password">) {
-  const password = formPassword();
-  const database = await send<Database>("POST", "/v1/databases", { ...order, password });
-  return showSecret(
-    t("Connection URL, with the password"),
-    connectionUrl(database, `${database.name}:${password}`),
-    "databases",
-    database.id,
-  );
-}
+const create = (order: Omit<Api["DatabaseCreate"], "password">) =>
+  call("POST", "/v1/databases", { ...order, password: formPassword() } satisfies Api["DatabaseCreate"]);
+
+const showLogin = (database: Database, user: string, ...route: string[]) =>
+  showSecret(t("Connection URL, with the password"), connectionUrl(database, `${user}:${formPassword()}`), ...route);
+
+const showCreated = (made: Database) => showLogin(made, made.name, "databases", made.id);
 
 const sizeFields = (it: Pick<Database, "memory_mib" | "storage_mib" | "vcpus" | "wanted_members">) => ({
-  memory: sizeField(t("Memory"), it.memory_mib, "memory_mib"),
-  storage: sizeField(t("Disk"), it.storage_mib, "storage_mib"),
-  vcpus: numberField(t("vCPUs"), it.vcpus, 1),
-  members: {
+  memory_mib: setting("--memory=%MiB", sizeField(t("Memory"), it.memory_mib)),
+  storage_mib: setting("--storage=%MiB", sizeField(t("Disk"), it.storage_mib)),
+  vcpus: setting("--vcpus=%", numberField(t("vCPUs"), it.vcpus, 1)),
+  members: setting("--members=%", {
     ...numberField(t("Members"), it.wanted_members, 1, 3),
     hint: t("Each on another server, with these resources."),
-  },
+  }),
 });
 
 type Sizes = Record<keyof ReturnType<typeof sizeFields>, string>;
 const sizeOptions = (it: Sizes) => [
   "--memory",
-  size(gibToMib(it.memory)),
+  size(gibToMib(it.memory_mib)),
   "--storage",
-  size(gibToMib(it.storage)),
+  size(gibToMib(it.storage_mib)),
   "--vcpus",
   it.vcpus,
   "--members",
   it.members,
 ];
 const sizeBody = (it: Sizes) => ({
-  memory_mib: gibToMib(it.memory),
-  storage_mib: gibToMib(it.storage),
+  memory_mib: gibToMib(it.memory_mib),
+  storage_mib: gibToMib(it.storage_mib),
   vcpus: Number(it.vcpus),
   members: Number(it.members),
 });
@@ -121,7 +125,7 @@ export const createDatabase = () =>
       option("--locale", it.locale),
       inProject(it.project),
     ],
-    run: (it) =>
+    requests: (it) =>
       create({
         name: it.name,
         project: it.project,
@@ -130,6 +134,7 @@ export const createDatabase = () =>
         locale: it.locale || undefined,
         ...sizeBody(it),
       }),
+    done: showCreated,
   }));
 
 /** When summer time ends, a local time occurs twice. The timeline's moment says which of the two is meant. */
@@ -144,7 +149,6 @@ export const restore = (database: Database, moment?: number) =>
   !!database.backup &&
   action(t("Restore"), () => ({
     title: `${t("Restore")}: ${database.name}`,
-    intro: t("This creates a new database with the data of that moment. The present one stays as it is."),
     fields: {
       at: {
         label: `${t("Moment, in your time zone")} (${timeZone()})`,
@@ -168,7 +172,7 @@ export const restore = (database: Database, moment?: number) =>
         "--members",
         it.members,
       ),
-    run: (it) =>
+    requests: (it) =>
       create({
         name: it.name,
         project: database.project?.id,
@@ -179,10 +183,11 @@ export const restore = (database: Database, moment?: number) =>
         from: database.id,
         at: instant(it.at, moment) || undefined,
       }),
+    done: showCreated,
   }));
 
 export const changeDatabase = (database: Database, body: Api["DatabaseChange"]) =>
-  send("PATCH", pathOf(DATABASES, database), body);
+  call("PATCH", pathOf(DATABASES, database), body);
 
 export const backUp = (database: Database) =>
   may.change(database) &&
@@ -191,74 +196,155 @@ export const backUp = (database: Database) =>
     command: () => on("db backup", database),
     run: async () => {
       // As in `scpctl db backup`: the empty change puts the city's current time into the status.
-      await changeDatabase(database, {});
+      await sendCall(changeDatabase(database, {}));
       const now = Math.min(Date.parse((await get<Api["Status"]>("/v1/status")).time), Date.now() + 60_000);
       const last = Math.max(now, Date.parse(database.backup?.full_at ?? database.created_at));
-      return changeDatabase(database, { backup_after: new Date(last + 1).toISOString() });
+      return sendCall(changeDatabase(database, { backup_after: new Date(last + 1).toISOString() }));
     },
   }));
 
-async function giveNewPassword(database: Database, user: string) {
-  const password = formPassword();
-  await changeDatabase(database, { user: { name: user, password } });
-  return showSecret(t("Connection URL, with the password"), connectionUrl(database, `${user}:${password}`));
-}
+/** The API would take an existing name as a change of that object. */
+const newNameField = (taken: string[]) => ({
+  ...nameField(),
+  check: (name: string) => taken.includes(name) && t("{name} exists already.", { name }),
+});
+
+export const isReadOnly = (database: Database, user: string) => !!database.read_only_users?.includes(user);
 
 export const addUser = (database: Database) =>
   may.change(database) &&
   action(t("Add a user"), () => ({
     title: `${t("Add a user")}: ${database.name}`,
-    fields: { user: nameField() },
-    command: ({ user }) => on("db user add", database, user),
-    async run({ user }) {
-      if (database.users.includes(user)) throw new Error(t("{name} exists already.", { name: user }));
-      return giveNewPassword(database, user);
-    },
+    manual: "operating/databases/read-only-users",
+    fields: { user: newNameField(database.users), read_only: checkboxField(t("Read-only")) },
+    command: ({ user, read_only }) => on("db user add", database, user, !!read_only && "--read-only"),
+    requests: ({ user, read_only }) =>
+      changeDatabase(database, {
+        user: { name: user, password: formPassword() },
+        read_only: read_only ? { [user]: true } : undefined,
+      }),
+    done: (changed: Database, { user }) => showLogin(changed, user),
   }));
 
-export const replacePassword = (database: Database, user: string) =>
-  may.change(database) &&
+const replacePassword = (database: Database, user: string) =>
   destructive(t("New password"), () => ({
     title: `${t("New password")}: ${user}`,
-    loses: () => t("Programs that have the present password lose their access."),
-    command: () => on("db user password", database, user),
-    run: () => giveNewPassword(database, user),
+    fields: { rotate: checkboxField(t("Keep the present password valid for now")) },
+    command: ({ rotate }) => on(rotate ? "db user rotate" : "db user password", database, user),
+    requests({ rotate }) {
+      const login = { name: user, password: formPassword() };
+      return changeDatabase(database, rotate ? { rotate: login } : { user: login });
+    },
+    done: () => showLogin(database, user),
   }));
 
-export const removeUser = (database: Database, user: string) =>
-  may.change(database) &&
-  destructive(t("Remove"), () => ({
-    title: `${t("Remove")}: ${user}`,
-    loses: () => t("Programs that log in as this user lose their access. The user's tables stay."),
-    command: () => on("db user remove", database, user),
-    run: () => changeDatabase(database, { without_user: user }),
-  }));
+export function userActions(database: Database, user: string) {
+  const change = (label: string, verb: string, flag: string | false, body: Api["DatabaseChange"]) => () => ({
+    title: `${label}: ${user}`,
+    command: () => on(`db user ${verb}`, database, user, flag),
+    requests: () => changeDatabase(database, body),
+  });
+  const [finish, cancel] = [t("Keep only the new password"), t("Keep only the former password")];
+  const passwords = database.rotating_users?.includes(user)
+    ? [
+        action(finish, change(finish, "rotate", "--finish", { finish_rotation: user })),
+        action(cancel, change(cancel, "rotate", "--cancel", { cancel_rotation: user })),
+      ]
+    : [replacePassword(database, user)];
+  const writes = !isReadOnly(database, user);
+  const access = writes ? t("Make read-only") : t("Allow writes");
+  return [
+    ...passwords,
+    action(access, change(access, "set", writes ? "--read-only" : "--read-write", { read_only: { [user]: writes } })),
+    destructive(t("Remove"), change(t("Remove"), "remove", false, { without_user: user })),
+  ];
+}
+
+const resize = (database: Database) =>
+  editing<Database, Api["DatabaseChange"]>(t("Resize"), {
+    title: `${t("Resize")}: ${database.name}`,
+    read: pathOf(DATABASES, database),
+    fields: sizeFields,
+    command: on("db resize", database),
+    requests: (changed) => changeDatabase(database, changed),
+  });
+
+const outsideAccess = (database: Database) =>
+  editing<Database, Api["DatabasePublic"] & { public: boolean }>(t("Access from outside"), {
+    title: `${t("Access from outside")}: ${database.name}`,
+    read: pathOf(DATABASES, database),
+    fields(now) {
+      const when = (it: Values) => !!it.public;
+      return {
+        public: switchField(t("Reachable from outside its network"), !!now.public),
+        allow: { ...listField(t("Networks that may connect"), now.public?.allow), optional: undefined, when },
+        requires_tls: { ...switchField(t("Require TLS"), now.public?.requires_tls ?? true), when },
+        external_network: !now.public && {
+          ...advanced(orNone(objectField(t("External network"), "/v1/external-networks", ""), t("Default"))),
+          when,
+        },
+      };
+    },
+    command: ({ public: isPublic, allow = [], requires_tls, external_network }) =>
+      isPublic === false
+        ? on("db private", database)
+        : on(
+            "db public",
+            database,
+            allow.map((range) => option("--allow", range)),
+            option("--require-tls", requires_tls?.toString()),
+            option("--external-network", external_network),
+          ),
+    requests: ({ public: isPublic, ...changed }) =>
+      changeDatabase(database, isPublic === false ? { private: true } : { public: changed }),
+  });
+
+export const durabilities = (): Record<Api["Durability"], string> => ({
+  replicated: t("Always on two servers"),
+  degrading: t("On two servers, while a replica is up"),
+  local: t("On the primary alone"),
+});
+
+const changeDurability = (database: Database) =>
+  editing<Database, Api["DatabaseChange"]>(t("Change the durability"), {
+    title: `${t("Change the durability")}: ${database.name}`,
+    read: pathOf(DATABASES, database),
+    fields: (now) => ({
+      durability: selectField(
+        t("Committed transactions"),
+        Object.entries(durabilities()).map(([value, text]) => ({ value, text })),
+        now.durability,
+      ),
+    }),
+    command: () => false,
+    requests: (changed) => changeDatabase(database, changed),
+  });
 
 export function databaseActions(database: Database) {
   if (!may.change(database)) return [];
-  const reconnect = t("Open connections are closed, and clients have to connect again.");
   return [
     restore(database),
-    action(t("Resize"), () => ({
-      title: `${t("Resize")}: ${database.name}`,
-      intro: t("For other memory or vCPUs the members restart one at a time. The disk can only grow."),
-      fields: sizeFields(database),
-      command: (it) => on("db resize", database, sizeOptions(it)),
-      run: (it) => changeDatabase(database, sizeBody(it)),
-    })),
+    resize(database),
     database.members.length > 1 &&
       action(t("Switch the primary"), () => ({
         title: `${t("Switch the primary")}: ${database.name}`,
-        intro: reconnect,
         command: () => on("db switchover", database),
-        run: () => send("POST", `${pathOf(DATABASES, database)}/switchover`),
+        requests: () => call("POST", `${pathOf(DATABASES, database)}/switchover`),
       })),
     action(t("Restart"), () => ({
       title: `${t("Restart")}: ${database.name}`,
-      intro: reconnect,
       command: () => on("db restart", database),
-      run: () => changeDatabase(database, { restart: true }),
+      requests: () => changeDatabase(database, { restart: true }),
     })),
+    action(t("Add an inner database"), () => ({
+      title: `${t("Add an inner database")}: ${database.name}`,
+      fields: { database: newNameField(database.databases) },
+      command: (it) => on("db add-database", database, it.database),
+      requests: (it) => changeDatabase(database, { database: it.database }),
+    })),
+    outsideAccess(database),
+    changeDurability(database),
+    encrypting(DATABASES, database),
     ...lifecycle(DATABASES, database),
   ];
 }

@@ -1,12 +1,12 @@
 // A database's version, engine settings and extensions.
 import { may } from "../api/access";
-import { send } from "../api/client";
+import { call } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api, Database } from "../api/types";
 import { on } from "../forms/command";
+import { editing } from "../forms/edit";
 import { action, checkboxField, destructive, selectField } from "../forms/model";
 import { t } from "../i18n";
-import { dateTime } from "../i18n/format";
 import { ActionButton, Actions } from "../ui/Actions";
 import { Loaded, Said } from "../ui/notices";
 import { Codes, Facts, Phase, Section } from "../ui/parts";
@@ -15,7 +15,7 @@ import { changeDatabase, RETENTION_MS } from "./database-forms";
 
 const choicesOf = (names: string[]) => names.map((value) => ({ value, text: value }));
 const startUpgrade = (database: Database, body: Api["DatabaseUpgradeRequest"]) =>
-  send("POST", `/v1/databases/${database.id}/upgrade`, body);
+  call("POST", `/v1/databases/${database.id}/upgrade`, body);
 
 function versionActions(database: Database) {
   const { later_versions: later = [], upgrade } = database;
@@ -25,13 +25,10 @@ function versionActions(database: Database) {
     later.length > 0 &&
       action(t("Upgrade the engine"), () => ({
         title: `${t("Upgrade the engine")}: ${database.name}`,
-        intro: t(
-          "The upgrade is rehearsed on a copy first. The database is then unavailable while it is converted. You can revert for seven days.",
-        ),
         manual: "operating/databases/major-upgrades",
         fields: { to: selectField(t("Version"), choicesOf(later)) },
         command: ({ to }) => on("db upgrade", database, "--to", to),
-        run: ({ to }) => startUpgrade(database, { to }),
+        requests: ({ to }) => startUpgrade(database, { to }),
       })),
     former &&
       former.version === upgrade?.from &&
@@ -39,44 +36,37 @@ function versionActions(database: Database) {
       Date.now() - Date.parse(former.until) < RETENTION_MS &&
       destructive(t("Revert the upgrade"), () => ({
         title: `${t("Revert the upgrade")}: ${database.name}`,
-        loses: () =>
-          t("Everything written after {time} is discarded, and remains only in the backups.", {
-            time: dateTime(former.until),
-          }),
         confirm: () => database.name,
         command: () => on("db upgrade", database, "--revert", "--yes"),
-        run: () => startUpgrade(database, { revert: true }),
+        requests: () => startUpgrade(database, { revert: true }),
       })),
   ];
 }
 
 const edit = (database: Database, { name, ...setting }: Api["DatabaseSetting"]) =>
-  action(t("Edit"), () => ({
+  editing<Database, { value: string; reset: boolean }>(t("Edit"), {
     title: `${t("Edit")}: ${name}`,
-    verb: t("Save"),
     intro: (
-      <>
-        <p>
-          {t("Valid values")}: <Said text={setting.valid} />
-        </p>
-        {setting.needs_restart && <p>{t("Open connections are closed, and clients have to connect again.")}</p>}
-      </>
+      <p>
+        {t("Valid values")}: <Said text={setting.valid} />
+      </p>
     ),
-    fields: {
+    read: `/v1/databases/${database.id}`,
+    fields: ({ settings }) => ({
       // Only sql_mode can be empty, which turns all its checks off.
       value: {
         label: t("Value"),
-        initial: setting.value ?? (setting.default.includes(" ") ? "" : setting.default),
+        initial: settings?.[name] ?? (setting.default.includes(" ") ? "" : setting.default),
         optional: true,
         apiName: `settings.${name}`,
         when: (it) => !it.reset,
       },
-      reset: setting.value != null && checkboxField(t("Use the default")),
-    },
+      reset: settings?.[name] !== undefined && checkboxField(t("Use the default")),
+    }),
     command: ({ value, reset }) =>
       reset ? on("db unset", database, name) : on("db set", database, `${name}=${value}`),
-    run: ({ value, reset }) => changeDatabase(database, { settings: { [name]: reset ? null : value } }),
-  }));
+    requests: ({ value = null }) => changeDatabase(database, { settings: { [name]: value } }),
+  });
 
 function Extensions({ item }: { item: Database }) {
   const allowed = useGet<Api["DatabaseExtensions"]>("/v1/database-extensions", "once").data;
@@ -87,14 +77,13 @@ function Extensions({ item }: { item: Database }) {
     title: `${t("Add an extension")}: ${item.name}`,
     fields: { extension: selectField(t("Name"), choicesOf(offered.sort())) },
     command: ({ extension }) => on("db extension", item, extension),
-    run: ({ extension }) => changeDatabase(item, { extension }),
+    requests: ({ extension }) => changeDatabase(item, { extension }),
   }));
   const remove = (name: string) =>
     action(t("Remove"), () => ({
       title: `${t("Remove")}: ${name}`,
-      intro: t("The extension stays where it is installed."),
       command: () => on("db extension", item, name, "--remove"),
-      run: () => changeDatabase(item, { without_extension: name }),
+      requests: () => changeDatabase(item, { without_extension: name }),
     }));
   return (
     <Section title={t("Extensions")} aside={<ActionButton action={may.change(item) && offered.length > 0 && add} />}>

@@ -7,7 +7,7 @@ import type { Api, Database } from "../api/types";
 import { commandLine, on } from "../forms/command";
 import { t } from "../i18n";
 import { dateTime, mib, roughly } from "../i18n/format";
-import { ActionButton } from "../ui/Actions";
+import { ActionButton, Actions } from "../ui/Actions";
 import { eventsTab } from "../ui/Events";
 import { Obstacle, placementTab } from "../ui/Explain";
 import { loadTab } from "../ui/History";
@@ -25,10 +25,11 @@ import {
   createDatabase,
   DATABASES,
   databaseActions,
-  removeUser,
-  replacePassword,
+  durabilities,
+  isReadOnly,
   restorableSince,
   restore,
+  userActions,
 } from "./database-forms";
 import { encryption, memberPhase } from "./workloads";
 
@@ -185,16 +186,9 @@ const Users = ({ item }: { item: Database }) => (
       rows={item.users}
       columns={[
         [t("Name"), (user) => user],
+        [t("Access"), (user) => (isReadOnly(item, user) ? t("Read-only") : t("Reads and writes"))],
         [t("Connection URL"), (user) => <Codes of={[connectionUrl(item, user)]} />],
-        may.change(item) && [
-          "",
-          (user) => (
-            <>
-              <ActionButton action={replacePassword(item, user)} look="small" />{" "}
-              <ActionButton action={removeUser(item, user)} look="small" />
-            </>
-          ),
-        ],
+        may.change(item) && ["", (user) => <Actions of={userActions(item, user)} look="small" />],
       ]}
     />
   </Section>
@@ -233,6 +227,8 @@ export const databases = screenOf<Database>({
     [t("Size"), `${it.vcpus} vCPU · ${mib(it.memory_mib)} · ${mib(it.storage_mib)}`],
     [t("Databases"), <Codes of={it.databases} />],
     [t("Network"), <Link to="networks" item={it.network} />],
+    !!it.public && [t("Networks that may connect"), <Codes of={it.public.allow} />],
+    [t("Committed transactions"), durabilities()[it.durability]],
     [t("Encrypted"), encryption(it)],
   ],
   Summary: Members,

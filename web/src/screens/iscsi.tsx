@@ -1,12 +1,13 @@
 // A volume's iSCSI export.
 import { may } from "../api/access";
-import { getConfirmed, send, url } from "../api/client";
+import { call, getConfirmed, url } from "../api/client";
 import type { Api, Volume } from "../api/types";
 import { on, option, splitList } from "../forms/command";
+import { editing } from "../forms/edit";
 import { action, type Field, thenShow } from "../forms/model";
 import { t } from "../i18n";
 import { Command } from "../ui/notices";
-import { ListPanel, removal, useMatching } from "../ui/Panel";
+import { ListPanel, removing, useMatching } from "../ui/Panel";
 import { Codes } from "../ui/parts";
 
 type Export = Api["IscsiExportResource"];
@@ -14,6 +15,7 @@ const allowField = (initial?: string): Field => ({
   label: t("Allowed initiators"),
   placeholder: "192.0.2.7/32",
   initial,
+  parse: splitList,
 });
 
 const rowActions = (it: Export) => [
@@ -30,16 +32,14 @@ const rowActions = (it: Export) => [
       );
     },
   })),
-  action(t("Edit"), () => ({
+  editing<Export, { allow: string[] }>(t("Edit"), {
     title: `iSCSI: ${it.name}`,
-    verb: t("Save"),
-    fields: { allow: allowField(it.allow.join(", ")) },
-    command: ({ allow }) => on("iscsi-export allow", it, splitList(allow)),
-    run: ({ allow }) => send("PATCH", `/v1/iscsi-exports/${it.id}`, { allow: splitList(allow) }),
-  })),
-  removal(it.target, t("Its connections are cut."), on("iscsi-export delete", it), () =>
-    send("DELETE", `/v1/iscsi-exports/${it.id}`),
-  ),
+    read: `/v1/iscsi-exports/${it.id}`,
+    fields: (now) => ({ allow: allowField(now.allow.join(", ")) }),
+    command: ({ allow }) => on("iscsi-export allow", it, allow),
+    requests: (changed) => call("PATCH", `/v1/iscsi-exports/${it.id}`, changed satisfies Api["IscsiExportChange"]),
+  }),
+  removing(it.target, on("iscsi-export delete", it), call("DELETE", `/v1/iscsi-exports/${it.id}`)),
 ];
 
 export function Iscsi({ item }: { item: Volume }) {
@@ -55,8 +55,8 @@ export function Iscsi({ item }: { item: Volume }) {
         item,
         splitList(allow).map((it) => option("--allow", it)),
       ),
-    run: ({ allow }) =>
-      send("POST", "/v1/iscsi-exports", {
+    requests: ({ allow }) =>
+      call("POST", "/v1/iscsi-exports", {
         name: item.name,
         project,
         volume: item.id,

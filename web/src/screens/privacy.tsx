@@ -1,8 +1,9 @@
 // Data protection: the record of processing, the countries' legal bases, and erasures.
 import { may, projectLabel } from "../api/access";
-import { send } from "../api/client";
+import { call } from "../api/client";
 import { useAll, useGet } from "../api/hooks";
-import type { Api } from "../api/types";
+import type { Api, Page } from "../api/types";
+import { editing } from "../forms/edit";
 import { action, orNone, selectField, thenOpen, type Values } from "../forms/model";
 import { textField, wordChoices } from "../forms/settings";
 import { t } from "../i18n";
@@ -16,14 +17,14 @@ import { ListPanel } from "../ui/Panel";
 import { Links, PageHeader } from "../ui/parts";
 import { signedDownload } from "./records";
 
-const setController = (now?: string | null) =>
-  action(t("Name the controller"), () => ({
+const setController = () =>
+  editing<Api["Controller"], { controller: string }>(t("Name the controller"), {
     title: t("Name the controller"),
-    verb: t("Save"),
-    fields: { controller: { label: t("Name and postal address"), initial: now ?? "" } },
+    read: "/v1/controller",
+    fields: (now) => ({ controller: { label: t("Name and postal address"), initial: now.controller ?? "" } }),
     command: (it) => ["processing", "controller", it.controller],
-    run: ({ controller }) => send("PUT", "/v1/controller", { controller }),
-  }));
+    requests: (changed) => call("PUT", "/v1/controller", changed satisfies Api["Controller"]),
+  });
 
 function Processing() {
   const { data, error } = useGet<Api["ProcessingRecord"]>("/v1/processing");
@@ -31,7 +32,7 @@ function Processing() {
     <ListPanel
       title={t("Record of processing")}
       about={data?.controller ?? undefined}
-      actions={[may.administer() && data && setController(data.controller)]}
+      actions={[may.administer() && setController()]}
       from={{ data: data?.activities, error }}
       columns={[
         [t("Project"), (it) => <a href={href("projects", it.project.id, "policy")}>{projectLabel(it.project)}</a>],
@@ -44,24 +45,32 @@ function Processing() {
   );
 }
 
-function setBasis(now: Api["LegalBasis"]) {
-  const [basis, until] = now.is_set ? now.basis.split(":") : [];
-  const basisOf = (it: Values<"basis" | "until">) => (it.until ? `${it.basis}:${it.until}` : it.basis);
-  return action(t("Edit"), () => ({
-    title: `${t("Legal basis")}: ${country(now.country)}`,
-    verb: t("Save"),
+function setBasis({ country: code }: Api["LegalBasis"]) {
+  type Basis = Values<"basis" | "until">;
+  type Bases = Page<Api["LegalBasis"]>;
+  function stored({ items }: Bases): Basis {
+    const [basis = "", until = ""] = items.find((it) => it.country === code && it.is_set)?.basis.split(":") ?? [];
+    return { basis, until };
+  }
+  function basisOf(changed: Partial<Basis>, now: Bases) {
+    const { basis, until } = { ...stored(now), ...changed };
+    return basis === "adequacy" && until ? `${basis}:${until}` : basis || undefined;
+  }
+  return editing<Bases, Basis>(t("Edit"), {
+    title: `${t("Legal basis")}: ${country(code)}`,
     manual: "operating/residency/when-the-legal-basis-changes",
-    intro: t("Data that may no longer be in this country is moved."),
-    fields: {
+    read: "/v1/legal-bases",
+    fields: (now) => ({
       basis: {
         ...orNone(selectField(t("Legal basis"), wordChoices("eea", "adequacy", "none")), t("Default")),
-        initial: basis,
+        initial: stored(now).basis,
       },
-      until: { ...textField(t("Expires"), until), type: "date", when: (it) => it.basis === "adequacy" },
-    },
-    command: (it) => ["node", "law", now.country, basisOf(it) || "default"],
-    run: (it) => send("PUT", `/v1/legal-bases/${now.country}`, { basis: basisOf(it) || undefined }),
-  }));
+      until: { ...textField(t("Expires"), stored(now).until), type: "date", when: (it) => it.basis === "adequacy" },
+    }),
+    command: (changed, now) => ["node", "law", code, basisOf(changed, now) ?? "default"],
+    requests: (changed, now) =>
+      call("PUT", `/v1/legal-bases/${code}`, { basis: basisOf(changed, now) } satisfies Api["LegalBasisSet"]),
+  });
 }
 
 const LegalBases = () => (

@@ -1,7 +1,7 @@
 // What a data protection officer needs: where data is, the audit log, and events.
 import { useState } from "preact/hooks";
 import { may, projectLabel, scope } from "../api/access";
-import { getConfirmed, saveFile, send, url } from "../api/client";
+import { call, getConfirmed, saveFile, url } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api } from "../api/types";
 import { commandLine, inProject, option, type Words } from "../forms/command";
@@ -79,7 +79,7 @@ const confirmErasure = ({ name, outside, until }: Api["Holding"]) =>
     title: `${t("Confirm the erasure")}: ${name}`,
     intro: t("You attest that this copy no longer exists. The city erases nothing."),
     command: () => ["where", "--confirm-erased", String(outside.number)],
-    run: () => send("POST", "/v1/where/erasures", { copies: [outside.number] } satisfies Api["ErasureConfirm"]),
+    requests: () => call("POST", "/v1/where/erasures", { copies: [outside.number] } satisfies Api["ErasureConfirm"]),
   }));
 
 function Holdings({ holdings }: { holdings: Api["Holding"][] }) {

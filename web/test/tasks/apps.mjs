@@ -165,7 +165,13 @@ async function connectDatabase(admin) {
 
 async function mountShare(admin) {
   await admin.go("#/shares");
-  await admin.submit("Create a share", { Name: "leaflets", "Size (GiB)": "0.125" });
+  const { databases } = await scpctl("app show shop");
+  const Network = (await scpctl(`db show ${databases[0].database.id}`)).network.name;
+  const command = await admin.submit("Create a share", { Name: "leaflets", "Size (GiB)": "0.125", Network });
+  assert.ok(command.includes(`--network ${Network}`));
+  const status = admin.main.locator(".badge").filter({ hasText: /Ready|Degraded/ });
+  await admin.main.getByRole("heading", { name: "leaflets", exact: true }).waitFor();
+  assert.doesNotMatch(await status.first().innerText(), /Degraded/);
   await openTab(admin, "apps", "shop", "Data");
   const mount = (path) => admin.submit("Mount a share", { Share: "leaflets", "Path in the application": path });
   await assert.rejects(mount("/app/uploads/"), /would hide files .*: uploads/);

@@ -91,6 +91,10 @@ async function proveBackup(admin) {
 
 async function restoreDeleted(admin) {
   const { id } = await scpctl("volume show deeds");
+  await shell("scpctl volume delete deeds --yes");
+  await admin.go("#/backups");
+  await admin.row("deeds").getByText("Deleted").waitFor();
+  assert.match(await admin.submit("Restore", {}, admin.row("deeds")), /^scpctl trash restore /);
   await shell("scpctl volume delete deeds --purge --yes");
   await admin.go("#/backups");
   await admin.submit("Restore", {}, admin.row("deeds"));

@@ -105,7 +105,13 @@ async function restoreFromTrash(admin) {
   await assert.rejects(scpctl("volume show minutes"));
   await admin.go("#/trash");
   await admin.submit("Restore", {}, admin.row("minutes"));
-  await scpctl("volume show minutes");
+  await openObject(admin, "volumes", "minutes");
+  await admin.badge("Ready");
+  await admin.submit("Take a snapshot", { Name: "minutes-monday" });
+  await admin.row("minutes-monday").locator(".badge.good").waitFor();
+  await admin.submit("Revert", {}, admin.row("minutes-monday"));
+  // The replaced contents become a second snapshot.
+  await admin.main.getByRole("button", { name: "Revert" }).nth(1).waitFor();
 }
 
 async function addPeople(admin) {

@@ -27,6 +27,22 @@ async function exportDump(admin) {
   const link = admin.main.getByRole("link", { name: "Download records.dump" }).first();
   writeFileSync(`${settings.share}/records.dump`, await downloaded(admin, () => link.click()));
   assert.match(await shell("pg_restore -f - records.dump"), /Rua Direita/);
+  await admin.submit("Delete the dump");
+  await admin.page.reload();
+  await admin.main.getByRole("cell", { name: "Export a dump" }).first().waitFor();
+  assert.equal(await link.count(), 0);
+}
+
+async function addReader(admin) {
+  const readers = async () => (await scpctl("db show records")).read_only_users ?? [];
+  await openTab(admin, "databases", "records", "Users");
+  await admin.submit("Add a user", { Name: "reports", "Read-only": true });
+  await closeResult(admin);
+  assert.deepEqual(await readers(), ["reports"]);
+  await admin.row("reports").getByRole("cell", { name: "Read-only", exact: true }).waitFor();
+  await admin.submit("Allow writes", {}, admin.row("reports"));
+  assert.deepEqual(await readers(), []);
+  await admin.submit("Remove", {}, admin.row("reports"));
 }
 
 async function changeSetting(admin) {
@@ -80,6 +96,7 @@ export const tasks = [
   { name: "database-on-one-server", isCheck: true, run: createOnOneServer },
   { name: "import-dump", needs: ["create-database"], run: importDump },
   { name: "export-dump", needs: ["import-dump"], run: exportDump },
+  { name: "read-only-user", needs: ["create-database"], run: addReader },
   { name: "change-database-setting", needs: ["create-database"], run: changeSetting },
   { name: "upgrade-database", run: upgrade },
 ];

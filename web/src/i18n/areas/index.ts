@@ -10,4 +10,5 @@ export type AreaMessage =
   | keyof typeof import("./health").texts
   | keyof typeof import("./machines").texts
   | keyof typeof import("./setup").texts
-  | keyof typeof import("./shell").texts;
+  | keyof typeof import("./shell").texts
+  | keyof typeof import("./storage").texts;

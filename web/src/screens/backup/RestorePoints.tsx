@@ -3,7 +3,7 @@ import { useState } from "preact/hooks";
 import { may } from "../../api/access";
 import type { Named } from "../../api/types";
 import { t } from "../../i18n";
-import { bytes, roughly } from "../../i18n/format";
+import { bytes, duration } from "../../i18n/format";
 import { href } from "../../route";
 import { ActionButton, Actions } from "../../ui/Actions";
 import { Empty, Loaded, Said } from "../../ui/notices";
@@ -49,7 +49,7 @@ export function Points({ saved }: { saved: Saved }) {
         of={[
           [t("Last backup"), <LastBackup of={saved} />],
           [t("Last test restore"), <LastProof of={saved} />],
-          !!saved.proof_duration_ms && [t("Time to restore"), roughly(saved.proof_duration_ms / 1000)],
+          !!saved.proof_duration_ms && [t("Time to restore"), duration(Math.ceil(saved.proof_duration_ms / 1000))],
         ]}
       />
       <Table

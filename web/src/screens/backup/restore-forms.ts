@@ -1,10 +1,10 @@
 // Restores of whole services, their tests, and the deletion of backups.
 import { may, projects } from "../../api/access";
-import { send } from "../../api/client";
+import { call } from "../../api/client";
 import type { Api } from "../../api/types";
 import { inProject, option, type Words } from "../../forms/command";
 import { action, destructive, nameField, selectField, thenOpen, thenShow } from "../../forms/model";
-import { operate, report } from "../../forms/operation";
+import { operation, report } from "../../forms/operation";
 import { t } from "../../i18n";
 import { dateTime, fromLocalInput, localInput, timeZone } from "../../i18n/format";
 import type { Saved } from ".";
@@ -31,9 +31,6 @@ export function restore(saved: Saved, point: Point) {
   ];
   return action(t("Restore"), () => ({
     title: `${t("Restore")}: ${saved.name}, ${dateTime(point.at)}`,
-    intro: t(
-      "A restore never overwrites data. A copy gets no public addresses and no cron jobs; a copied VM stays stopped.",
-    ),
     manual: "operating/restores/a-service",
     fields: {
       mode: selectField(t("Restore as"), modes, saved.in_trash ? "trash" : saved.deleted ? "original" : "copy"),
@@ -62,18 +59,17 @@ export function restore(saved: Saved, point: Point) {
             option("--to", moment(it)),
             option("--as", it.name),
           ],
-    async run(it, context) {
-      if (it.mode === "trash") {
-        await send("POST", `/v1/trash/${saved.id}/restore`, {} satisfies Api["TrashRestore"]);
-        return thenOpen(`${saved.kind}s`, saved.id);
-      }
-      const body: Api["BackupRestore"] = {
-        ...subject(saved),
-        from: point.target,
-        to: moment(it),
-        as: it.name || undefined,
-      };
-      const { response, notes } = await operate("/v1/backups/restore", body, context);
+    requests: (it) =>
+      it.mode === "trash"
+        ? call("POST", `/v1/trash/${saved.id}/restore`, {} satisfies Api["TrashRestore"])
+        : operation("/v1/backups/restore", {
+            ...subject(saved),
+            from: point.target,
+            to: moment(it),
+            as: it.name || undefined,
+          } satisfies Api["BackupRestore"]),
+    done(response: Api["Operation"], { mode }, notes) {
+      if (mode === "trash") return thenOpen(`${saved.kind}s`, saved.id);
       const { id, name, at, latest_at } = response.report.result as unknown as Record<
         "id" | "name" | "at" | "latest_at",
         string
@@ -91,13 +87,10 @@ export const prove = (saved: Saved) =>
   saved.kind !== "project" &&
   action(t("Test the restore"), () => ({
     title: `${t("Test the restore")}: ${saved.name}`,
-    intro: t("The newest backup is restored into an isolated network and tested. That copy is then removed."),
     manual: "operating/backups/checking-it",
     command: () => ["backup", "prove", saved.kind, named(saved)],
-    async run(_, context) {
-      const { notes } = await operate("/v1/backups/prove", subject(saved), context);
-      return thenShow(report(t("The backup can be restored."), notes));
-    },
+    requests: () => operation("/v1/backups/prove", subject(saved)),
+    done: (_answer, _values, notes) => thenShow(report(t("The backup can be restored."), notes)),
   }));
 
 export const forget = (saved: Saved) =>
@@ -105,9 +98,8 @@ export const forget = (saved: Saved) =>
   saved.deleted &&
   destructive(t("Delete the backups"), () => ({
     title: `${t("Delete the backups")}: ${saved.name}`,
-    loses: () =>
-      `${t("Its backups are deleted in all targets, with those of its deleted databases and shares.")} ${t("This cannot be undone.")}`,
     confirm: () => saved.name,
     command: () => ["backup", "forget", saved.kind, named(saved)],
-    run: () => send("POST", "/v1/backups/forget", subject(saved)).then(() => thenOpen("backups")),
+    requests: () => call("POST", "/v1/backups/forget", subject(saved)),
+    done: () => thenOpen("backups"),
   }));

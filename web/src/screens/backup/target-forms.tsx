@@ -1,15 +1,21 @@
 // What can be done with a backup target.
 import { may } from "../../api/access";
-import { get, orderedUuid, send, sleep, url } from "../../api/client";
+import { type Call, call, get, orderedUuid, send, sendCall, sleep, url } from "../../api/client";
 import type { Api, Page } from "../../api/types";
 import { option, type Words } from "../../forms/command";
+import { editing } from "../../forms/edit";
 import {
+  type Action,
   action,
   advanced,
   type Context,
+  callsOf,
   checkboxField,
   destructive,
   type Field,
+  fromUnit,
+  HOURS,
+  initialValues,
   nameField,
   numberField,
   section,
@@ -17,6 +23,7 @@ import {
   textFileField,
   thenOpen,
   thenShow,
+  unitField,
   type Values,
 } from "../../forms/model";
 import { paragraphs } from "../../forms/operation";
@@ -119,12 +126,14 @@ function settingFields(target?: Target) {
   });
   return {
     ...section(t("Schedule"), {
-      hours: {
-        ...numberField(t("Hours between backups"), (target?.every_s ?? 86_400) / 3600, 0),
-        step: "any",
-        apiName: "every_s",
+      hours: { ...unitField(t("Hours between backups"), HOURS, target?.every_s ?? 86_400), apiName: "every_s" },
+      at: {
+        label: t("Time of day"),
+        type: "time",
+        initial: target ? runTime(target) : "02:00",
+        hint: timeZone(),
+        apiName: "at_minute",
       },
-      at: { label: t("Time of day"), type: "time", initial: target ? runTime(target) : "02:00", hint: timeZone() },
     }),
     ...section(t("Retention"), {
       days: { ...numberField(t("Daily backups"), days, 0), apiName: "keep" },
@@ -134,7 +143,7 @@ function settingFields(target?: Target) {
     ...section(t("Data residency"), {
       country: {
         label: t("Country"),
-        optional: true,
+        optional: target?.country ? undefined : true,
         initial: target?.country ?? "",
         hint: t(
           "Where the storage is, such as PT. It receives the projects whose most sensitive data is of a class selected below.",
@@ -156,35 +165,43 @@ function minuteOfWeek(time: string, target?: Target): number {
 
 const settingsOf = (it: Settings, target?: Target) => ({
   keep: [`${it.days}d`, `${it.weeks}w`, `${it.months}m`].filter((part) => Number.parseInt(part, 10) > 0).join(),
-  every_s: Math.round(Number(it.hours) * 3600),
-  at_minute: target && it.at === runTime(target) ? undefined : minuteOfWeek(it.at, target),
+  every_s: fromUnit(HOURS, it.hours),
+  at_minute: minuteOfWeek(it.at, target),
   country: it.country.toUpperCase() || undefined,
   classes: CLASSES.filter((name) => it[name]),
 });
 
-function settingOptions(it: Settings): Words {
-  const { keep, every_s, country, classes } = settingsOf(it);
-  const every = every_s % 3600 === 0 ? `${it.hours}h` : `${every_s}s`;
+function settingOptions({ keep, every_s, at_minute, country, classes }: Api["BackupTargetSet"], at?: string): Words {
+  const every = every_s && (every_s % 3600 === 0 ? `${every_s / 3600}h` : `${every_s}s`);
   return [
-    option("--keep", keep),
-    "--every",
-    every,
-    "--at",
-    it.at,
-    option("--country", country),
-    option("--classes", classes.join()),
+    [option("--keep", keep), !!every && option("--every", every), at_minute !== undefined && option("--at", at)],
+    [option("--country", country), option("--classes", classes?.join())],
   ];
 }
 
 /** Repeats the request while the servers test the location. */
-async function setUp(method: "PUT" | "PATCH", name: string, body: Api["BackupTargetSet"], { onProgress }: Context) {
-  const test_id = orderedUuid();
+async function setUp(request: Call, { onProgress }: Context) {
+  const body = { ...(request.body as Api["BackupTargetSet"]), test_id: orderedUuid() };
   for (const end = Date.now() + TEST_MS_MAX; Date.now() < end; await sleep(500)) {
-    const result = await send<Api["BackupTargetResult"]>(method, pathOf(name), { ...body, test_id });
+    const result = await sendCall<Api["BackupTargetResult"]>({ ...request, body });
     if (result.target) return result;
     onProgress(undefined, t("Testing the location…"));
   }
   throw new Error(t("The location does not answer. Nothing was changed."));
+}
+
+/** Sends an edit form's request with `setUp`. Even a new retention can need a test, because of an S3 lock. */
+function tested(edit: Action): Action {
+  const form = edit.form();
+  const load = form.load;
+  if (!load) return edit;
+  const loadTested = async () => {
+    const version = await load();
+    const run = (values: Values, context: Context) =>
+      Promise.all(callsOf(version.requests(values)).map((request) => setUp(request, context)));
+    return { ...version, run };
+  };
+  return { ...edit, form: () => ({ ...form, load: loadTested }) };
 }
 
 const passwordNote = (password: string) => (
@@ -198,99 +215,102 @@ const passwordNote = (password: string) => (
   </>
 );
 
+const addition = (it: Values<"name"> & Parameters<typeof urlOf>[0] & Login & Settings) =>
+  call("PUT", pathOf(it.name), {
+    address: addressOf(urlOf(it), it),
+    ...settingsOf(it),
+  } satisfies Api["BackupTargetSet"]);
+
 export const addTarget = () =>
   may.administer() &&
   action(t("Add a backup target"), () => ({
     title: t("Add a backup target"),
-    intro: t("All projects are backed up there, encrypted. The first run starts now."),
     manual: "operating/backups/targets",
     fields: {
       ...section(t("Location"), { name: nameField(), ...placeFields(), ...loginFields() }),
       ...settingFields(),
     },
-    command: (it) => scpctl("add", it.name, urlOf(it), loginOptions(it), settingOptions(it)),
+    command: (it) => scpctl("add", it.name, urlOf(it), loginOptions(it), settingOptions(settingsOf(it), it.at)),
+    preview: addition,
     async run(it, context) {
       // The request would replace that target's retention with the form's defaults, and so delete backups.
       const { items } = await get<Page<Target>>("/v1/backup-targets");
       if (items.some(({ name }) => name === it.name)) throw new Error(t("{name} exists already.", { name: it.name }));
-      const { password } = await setUp(
-        "PUT",
-        it.name,
-        { address: addressOf(urlOf(it), it), ...settingsOf(it) },
-        context,
-      );
+      const { password } = await setUp(addition(it), context);
       return thenShow(password && passwordNote(password), "backups", "targets", it.name);
     },
   }));
 
-const edit = (target: Target) =>
-  action(t("Edit"), () => ({
-    title: `${t("Edit")}: ${target.name}`,
-    verb: t("Save"),
-    intro: t("A shorter retention deletes older backups. Empty credentials stay as they are."),
-    manual: "operating/backups/retention",
-    fields: {
-      ...section(t("Location"), {
-        url: { label: t("Address"), initial: target.url, hint: t("A new address must lead to the same backups.") },
-        ...loginFields(target),
-      }),
-      ...settingFields(target),
-    },
-    confirm: (it) =>
-      (["days", "weeks", "months"] as const).some((unit) => Number(it[unit]) < retention(target.keep)[unit]) &&
-      target.name,
-    command: (it) =>
-      scpctl(
-        "set",
-        target.name,
-        it.url !== target.url && option("--url", it.url),
-        loginOptions(it),
-        settingOptions(it),
-      ),
-    run: (it, context) =>
-      setUp(
-        "PATCH",
-        target.name,
-        { address: addressOf(it.url === target.url ? "" : it.url, it), ...settingsOf(it, target) },
-        context,
-      ),
-  }));
+const editFields = (target: Target) => ({
+  ...section(t("Location"), {
+    url: { label: t("Address"), initial: target.url, hint: t("A new address must lead to the same backups.") },
+    ...loginFields(target),
+  }),
+  ...settingFields(target),
+});
+type Edited = Values<keyof ReturnType<typeof editFields>>;
+
+/** Several fields make up one setting, so the settings are compared instead of the fields. */
+function changeOf(changed: Partial<Edited>, now: Target) {
+  const before = initialValues(editFields(now)) as Edited;
+  const after = { ...before, ...changed };
+  const stored: Record<string, unknown> = settingsOf(before, now);
+  // The API gives a new address the default country.
+  if (changed.url) stored.country = undefined;
+  const settings = Object.entries(settingsOf(after, now)).filter(([key, it]) => String(it) !== String(stored[key]));
+  const body: Api["BackupTargetSet"] = {
+    address: addressOf(changed.url ?? "", after),
+    ...Object.fromEntries(settings),
+  };
+  return { body, words: [option("--url", changed.url), loginOptions(after), settingOptions(body, after.at)] };
+}
+
+const edit = ({ name }: Target) =>
+  tested(
+    editing<Target, Edited>(t("Edit"), {
+      title: `${t("Edit")}: ${name}`,
+      intro: t("Empty credentials stay as they are."),
+      manual: "operating/backups/retention",
+      page: true,
+      read: pathOf(name),
+      // `settingsOf` takes the texts.
+      fields: (now) =>
+        Object.fromEntries(Object.entries(editFields(now)).map(([key, it]) => [key, it && { ...it, parse: String }])),
+      command: (changed, now) => scpctl("set", name, changeOf(changed, now).words),
+      requests: (changed, now) => call("PATCH", pathOf(name), changeOf(changed, now).body),
+    }),
+  );
 
 function remove({ name, deleting, removal_losses: losses = [] }: Target) {
   const force = losses.length > 0 || !!deleting;
   return destructive(t("Remove"), () => ({
     title: `${t("Remove")}: ${name}`,
-    loses: () => (
-      <>
-        <p>
-          {t(
-            "The city no longer backs up to this target, or restores from it. Its backups stay there, and no longer expire.",
-          )}
-        </p>
-        {!!deleting && <p>{t("Backups that are still being deleted stay too.")}</p>}
-        {paragraphs(losses)}
-      </>
-    ),
+    // The server's reasons to refuse, which `force` overrides.
+    warning: () =>
+      force && (
+        <>
+          {!!deleting && <p>{t("Backups that are still being deleted stay too.")}</p>}
+          {paragraphs(losses)}
+        </>
+      ),
     confirm: () => name,
     command: () => scpctl("remove", name, force && "--force"),
-    run: () => send("DELETE", url(pathOf(name), { force })).then(() => thenOpen("backups")),
+    requests: () => call("DELETE", url(pathOf(name), { force })),
+    done: () => thenOpen("backups"),
   }));
 }
 
-const simple = (
-  { name }: Target,
-  label: string,
-  intro: string,
-  [verb, flag]: [string, string?],
-  run: () => Promise<unknown>,
-) => action(label, () => ({ title: `${label}: ${name}`, intro, command: () => scpctl(verb, name, flag), run }));
+const simple = ({ name }: Target, label: string, [verb, flag]: [string, string?], request: Call) =>
+  action(label, () => ({
+    title: `${label}: ${name}`,
+    command: () => scpctl(verb, name, flag),
+    requests: () => request,
+  }));
 
 export const runTarget = (target: Target) =>
   may.operate() &&
   !target.paused &&
-  simple(target, t("Back up now"), t("All services keep running."), ["run"], () =>
-    send("POST", `/v1/backup-targets/${target.name}/run`),
-  );
+  simple(target, t("Back up now"), ["run"], call("POST", `${pathOf(target.name)}/run`));
 
 export function targetActions(target: Target) {
   if (!may.administer()) return [runTarget(target)];
@@ -301,23 +321,20 @@ export function targetActions(target: Target) {
     simple(
       target,
       paused ? t("Resume") : t("Suspend"),
-      t("A suspended target is only read: no backups are made or deleted."),
       ["set", paused ? "--resume" : "--pause"],
-      () => send("PATCH", pathOf(name), { paused: !paused }),
+      call("PATCH", pathOf(name), { paused: !paused } satisfies Api["BackupTargetSet"]),
     ),
-    simple(target, t("Show the password"), t("The audit log records this."), ["password"], async () =>
-      thenShow(
-        passwordNote((await send<Api["BackupPassword"]>("POST", `/v1/backup-targets/${name}/password`)).password),
-      ),
-    ),
+    action(t("Show the password"), () => ({
+      title: `${t("Show the password")}: ${name}`,
+      intro: t("The audit log records this."),
+      command: () => scpctl("password", name),
+      async run() {
+        const { password } = await send<Api["BackupPassword"]>("POST", `${pathOf(name)}/password`);
+        return thenShow(passwordNote(password));
+      },
+    })),
     target.protection === "locked" &&
-      simple(
-        target,
-        t("Recover deleted backups"),
-        t("Deleted backups that the storage still retains become available again."),
-        ["run", "--undelete"],
-        () => send("POST", `/v1/backup-targets/${name}/undelete`),
-      ),
+      simple(target, t("Recover deleted backups"), ["run", "--undelete"], call("POST", `${pathOf(name)}/undelete`)),
     remove(target),
   ];
 }

@@ -22,11 +22,11 @@ const ACTIONS = [
     "library",
     "",
     "Change another limit",
-    { Quota: "3" },
+    { Databases: "3" },
     (it) => it.resources.some(({ kind, limit }) => kind === "database" && limit === 3),
   ],
-  ["users", "ana", "", "Grant a role in the city", {}, (it) => it.city_roles.includes("auditor")],
-  ["users", "ana", "", "Remove", {}, (it) => it.city_roles.length === 0],
+  ["users", "ana", "", "Change the roles in the city", { Auditor: true }, (it) => it.city_roles.includes("auditor")],
+  ["users", "ana", "", "Change the roles in the city", { Auditor: false }, (it) => it.city_roles.length === 0],
 ];
 
 export async function everyday(admin) {
@@ -137,9 +137,11 @@ export async function enrol(user) {
   await user.dialog.getByLabel("Current password").fill(PASSWORD);
   await user.dialog.getByLabel("Code from your authenticator app").fill(code(secret, 0));
   await user.page.keyboard.press("Enter");
+  await user.main.getByRole("button", { name: "Turn off two-factor login", includeHidden: true }).waitFor();
+  // The page has changed behind the dialog, and the codes have stayed.
   await user.dialog.getByText("Recovery codes").waitFor();
   await user.page.keyboard.press("Escape");
-  await user.main.getByRole("button", { name: "Turn off two-factor login" }).waitFor();
+  await user.dialog.waitFor({ state: "detached" });
   return secret;
 }
 
@@ -147,6 +149,10 @@ export async function secondFactor(user) {
   await user.logIn("ana", PASSWORD);
   await user.go("#/account");
   const secret = await enrol(user);
+  await user.go("#/tokens");
+  await user.submit("Create an API token", { Name: "first" });
+  assert.match(await user.result(), /^scp_/);
+  await user.go("#/account");
   user.expected = ["401"];
   await user.page.getByRole("button", { name: "Log out" }).click();
   await user.typeLogin("ana", PASSWORD);

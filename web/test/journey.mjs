@@ -195,6 +195,11 @@ export async function addPeople(admin) {
     });
     await admin.main.getByRole("heading", { name, exact: true }).waitFor();
   }
+  await admin.go("#/users");
+  await admin.press("Add a user");
+  await admin.dialog.getByLabel("Project", { exact: true }).waitFor();
+  assert.equal(await admin.dialog.getByLabel("Role in the project").count(), 0, "a role needs its project");
+  await admin.closeForm();
 }
 
 /** The page is not reloaded. Returns the dead server. */

@@ -27,7 +27,7 @@ export function deletion(place: Place, item: Named, query = ""): Action {
   }));
 }
 
-const labelling = (place: Place, item: Named) =>
+export const labelling = (place: Place, item: Named) =>
   editing<Named, { labels: Values }>(t("Edit the labels"), {
     title: `${t("Edit the labels")}: ${item.name}`,
     read: pathOf(place, item),

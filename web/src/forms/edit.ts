@@ -50,7 +50,8 @@ const stored = (field: Setting): Setting => ({
 
 /** Only the first request to an object, or to a part of it, can have its ETag: that request changes the ETag. */
 function withTags(calls: Call[], tags: [path: string, tag?: string][]): Call[] {
-  const isBelow = (call: Call, path: string) => `${call.path.split("?")[0]}/`.startsWith(`${path}/`);
+  const directory = (path: string) => `${path.split("?")[0]}/`;
+  const isBelow = (call: Call, path: string) => directory(call.path).startsWith(directory(path));
   return calls.map((call, at) => ({
     ...call,
     ifMatch: at === 0 ? tags.find(([path]) => isBelow(call, path))?.[1] : undefined,

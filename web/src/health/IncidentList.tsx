@@ -12,7 +12,7 @@ import type { Workload } from "../screens/workloads";
 import { ActionButton, type Offered } from "../ui/Actions";
 import { Said } from "../ui/notices";
 import { Ago, Link, ManualLink, Phase } from "../ui/parts";
-import { type Incident, incidentsOf, isCritical, LOST, subjectOf } from "./incidents";
+import { type Incident, incidentsOf, isCritical, isPlanned, LOST, subjectOf } from "./incidents";
 import { topicOf } from "./topics";
 
 const ROUTES = {
@@ -33,6 +33,7 @@ const PAGES: Record<string, [Label, () => boolean]> = {
   servers: ["Servers", may.seeServers],
   cities: ["Other cities", may.administer],
   backups: ["Backups", may.administer],
+  approvals: ["Approvals", () => true],
   settings: ["Settings", may.administer],
 };
 
@@ -105,6 +106,7 @@ function nextSteps({ cause, warnings, servers, problems }: Incident, workloads: 
 
 function titleOf({ cause, servers }: Incident): string {
   const names = servers.map((it) => it.name).join(", ");
+  if (isPlanned(cause)) return `${t("In maintenance")}: ${names || subjectOf(cause)}`;
   if (!/^node_(down|silent)$/.test(cause.code) || !names) return t(topicOf(cause.code).title);
   return servers.length === 1
     ? t("Server {names} does not answer", { names })
@@ -113,7 +115,7 @@ function titleOf({ cause, servers }: Incident): string {
 
 function Card({ incident, workloads }: { incident: Incident; workloads: Workload[] }) {
   const { cause, warnings } = incident;
-  const isLost = LOST.test(cause.code) && !cause.remedy?.includes("systemctl restart");
+  const isLost = LOST.test(cause.code) && !isPlanned(cause) && !cause.remedy?.includes("systemctl restart");
   const hasCommand = partsOf(cause.remedy ?? "").some((it) => it.kind === "code");
   const steps = nextSteps(incident, workloads).filter(Boolean);
   const showsRemedy = !isLost && (!hasCommand || steps.length === 0 || !cause.remedy?.includes("scpctl"));
@@ -136,7 +138,7 @@ function Card({ incident, workloads }: { incident: Incident; workloads: Workload
         </p>
       )}
       <Effects incident={incident} />
-      {isLost && warnings.some((it) => it.code.endsWith("_under_replicated")) && (
+      {LOST.test(cause.code) && warnings.some((it) => it.code.endsWith("_under_replicated")) && (
         <p>{t("Some data has fewer replicas meanwhile. Keep the other servers running.")}</p>
       )}
       <div class="actions">

@@ -25,6 +25,13 @@ const CONSEQUENCE = /_(unavailable|degraded|failing|needs_help|lagging|held|unco
 /** A database fails over before its server is declared down. */
 const DETECTION_MS = 60_000;
 
+/** The status does not count a server as failed while it is off for its own maintenance or for the city's. */
+export const isPlanned = (warning: Warning) =>
+  /^node_(down|silent)$/.test(warning.code) && warning.severity !== "critical";
+
+export const isOffForMaintenance = (status: Api["Status"] | undefined, server: string) =>
+  !!status?.warnings.some((it) => isPlanned(it) && subjectOf(it) === server);
+
 const mentions = (text: string, name: string) => text.split(/[\s,:;()]+/).includes(name);
 /** The id or name of what a warning is about. */
 export const subjectOf = (warning: Warning) => warning.id?.split(":")[1] ?? "";
@@ -55,13 +62,15 @@ function displaced(servers: Set<string | undefined>, events: Api["Event"][], wor
 }
 
 export function incidentsOf(status: Api["Status"], workloads: Workload[], events: Api["Event"][]): Incident[] {
-  const open = new Set(status.warnings);
+  // A failure comes first, and takes the consequences that it shares with a maintenance.
+  const open = new Set([...status.warnings].sort((a, b) => Number(isPlanned(a)) - Number(isPlanned(b))));
   const take = (test: (it: Warning) => boolean) => [...open].filter((it) => test(it) && open.delete(it));
   const problems = status.services?.problems ?? [];
   const place = (it: Warning) => targetOf(it) ?? serversOf(status, [it])[0]?.name;
 
   function spreading(cause: Warning, kind: RegExp): Incident {
-    const causes = take((it) => kind.test(it.code) && (kind === LOST || place(it) === place(cause)));
+    const isAlike = (it: Warning) => (kind === LOST ? isPlanned(it) === isPlanned(cause) : place(it) === place(cause));
+    const causes = take((it) => kind.test(it.code) && isAlike(it));
     const servers = kind === TARGET ? [] : serversOf(status, causes);
     const ids = new Set<string | undefined>(servers.map((it) => it.id));
     const start = Math.min(...causes.map((it) => Date.parse(it.since ?? status.time))) - DETECTION_MS;

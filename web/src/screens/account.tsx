@@ -1,11 +1,11 @@
 // The user's own login, and API tokens.
 import { may, projectLabel, projectName, projects, viewer } from "../api/access";
-import { send } from "../api/client";
+import { call, send } from "../api/client";
 import { useLoad } from "../api/hooks";
 import type { Api } from "../api/types";
 import { option } from "../forms/command";
 import { showSecret } from "../forms/common";
-import { action, checkboxField, destructive, type Field, nameField, orNone, thenOpen } from "../forms/model";
+import { action, checkboxField, DAYS, destructive, fromUnit, nameField, orNone, thenOpen } from "../forms/model";
 import { t } from "../i18n";
 import { word } from "../i18n/words";
 import { Preferences } from "../shell/Preferences";
@@ -14,13 +14,15 @@ import { type Screen, screenOf } from "../ui/kind";
 import { Command, Loaded } from "../ui/notices";
 import { Ago, Facts, PageHeader, Section, Time } from "../ui/parts";
 import { configureOpenStack, lifetimeField } from "./openstack";
-import { anyProjectField, disableTotp, endSessions, newPasswordField, roleField, rolesOf } from "./users";
-
-const currentPassword = (): Field => ({
-  label: t("Current password"),
-  type: "password",
-  autocomplete: "current-password",
-});
+import {
+  anyProjectField,
+  currentPasswordField,
+  disableTotp,
+  endSessions,
+  roleField,
+  rolesOf,
+  setPassword,
+} from "./users";
 
 async function qrCode(text: string): Promise<{ size: number; path: string }> {
   const code = (await import("qrcode-generator")).default(0, "M");
@@ -59,7 +61,7 @@ export function enableTotp(path: string) {
       intro: <TotpOffer offer={offer} />,
       fields: {
         code: { label: t("Code from your authenticator app"), autocomplete: "one-time-code" },
-        password: currentPassword(),
+        password: currentPasswordField(),
       },
       command: () => ["user", "totp", "enable"],
       async run({ code, password }) {
@@ -79,18 +81,10 @@ function Account() {
   if (!me?.user) return null;
   const user = { id: me.user, name: me.name };
   const path = `/v1/users/${me.user}`;
-  const changePassword = action(t("Set the password"), () => ({
-    title: t("Set the password"),
-    intro: t("Every login of this user ends, in browsers and in scpctl."),
-    fields: { current_password: currentPassword(), password: newPasswordField() },
-    command: () => ["user", "password"],
-    run: ({ current_password, password }) =>
-      send("PUT", `${path}/password`, { current_password, password } satisfies Api["PasswordSet"]),
-  }));
   return (
     <>
       <PageHeader title={t("Account")}>
-        <Actions of={[changePassword, me.has_totp ? disableTotp(user) : enableTotp(path), endSessions(user)]} />
+        <Actions of={[setPassword(user), me.has_totp ? disableTotp(user) : enableTotp(path), endSessions(user)]} />
       </PageHeader>
       <Facts
         of={[
@@ -133,16 +127,15 @@ const createToken = () =>
       ],
       [option("--expires", it.days && `${it.days}d`), it.read_only !== "" && "--read-only"],
     ],
-    async run(it) {
-      const made = await send<Api["ApiTokenCreated"]>("POST", "/v1/api-tokens", {
+    requests: (it) =>
+      call("POST", "/v1/api-tokens", {
         name: it.name,
         project: it.project || undefined,
         role: (it.role as Api["ProjectRole"]) || undefined,
-        lifetime_s: Number(it.days) * 86_400 || undefined,
+        lifetime_s: it.days ? fromUnit(DAYS, it.days) : undefined,
         read_only: it.read_only !== "",
-      } satisfies Api["ApiTokenCreate"]);
-      return showSecret(t("API token"), made.token);
-    },
+      } satisfies Api["ApiTokenCreate"]),
+    done: (made: Api["ApiTokenCreated"]) => showSecret(t("API token"), made.token),
   }));
 
 type Token = Api["ApiToken"];
@@ -159,16 +152,16 @@ const resume = (token: Token) =>
     title: `${t("Resume")}: ${token.name}`,
     intro: t("The owner's password was reset. Resume the token only if the owner made it."),
     command: () => ["token", "resume", token.id],
-    run: () => send("POST", `/v1/api-tokens/${token.id}/resume`),
+    requests: () => call("POST", `/v1/api-tokens/${token.id}/resume`),
   }));
 
 const revoke = (token: Token) =>
   manages(token) &&
   destructive(t("Revoke"), () => ({
     title: `${t("Revoke")}: ${token.name}`,
-    loses: () => `${t("Programs that use this token lose their access.")} ${t("This cannot be undone.")}`,
     command: () => ["token", "revoke", token.id],
-    run: () => send("DELETE", `/v1/api-tokens/${token.id}`).then(() => thenOpen("tokens")),
+    requests: () => call("DELETE", `/v1/api-tokens/${token.id}`),
+    done: () => thenOpen("tokens"),
   }));
 
 export const tokens = screenOf<Token>({

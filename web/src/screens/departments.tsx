@@ -1,6 +1,6 @@
 // Departments, which group projects.
 import { projects } from "../api/access";
-import { send } from "../api/client";
+import { call } from "../api/client";
 import { useItems } from "../api/hooks";
 import type { Api, Named } from "../api/types";
 import { on } from "../forms/command";
@@ -9,7 +9,7 @@ import { t } from "../i18n";
 import { ActionButton } from "../ui/Actions";
 import type { ScreenProps } from "../ui/kind";
 import { Loaded } from "../ui/notices";
-import { removal } from "../ui/Panel";
+import { removing } from "../ui/Panel";
 import { Links, PageHeader } from "../ui/parts";
 import { Table } from "../ui/Table";
 
@@ -18,15 +18,13 @@ const create = () =>
     title: t("Create a department"),
     fields: { name: nameField() },
     command: ({ name }) => ["department", "create", name],
-    run: ({ name }) => send("POST", "/v1/departments", { name }),
+    requests: ({ name }) => call("POST", "/v1/departments", { name }),
   }));
 
 const projectsOf = ({ id }: Named) => projects().filter((it) => it.department.id === id);
 const remove = (it: Named) =>
   projectsOf(it).length === 0 &&
-  removal(it.name, t("This cannot be undone."), on("department delete", it), () =>
-    send("DELETE", `/v1/departments/${it.id}`),
-  );
+  removing(it.name, on("department delete", it), call("DELETE", `/v1/departments/${it.id}`));
 
 export const Departments = ({ siblings }: ScreenProps) => (
   <>

@@ -1,9 +1,19 @@
 // The configuration for OpenStack's clients, as `scpctl openstack config` prints it.
 import { projectName } from "../api/access";
-import { get, read, saveFile, send } from "../api/client";
+import { asApiError, call, get, read, saveFile, sendCall } from "../api/client";
 import type { Api } from "../api/types";
 import { option, quote } from "../forms/command";
-import { action, type Field, nameField, numberField, orNone, thenShow } from "../forms/model";
+import {
+  action,
+  DAYS,
+  type Field,
+  fromUnit,
+  nameField,
+  numberField,
+  orNone,
+  thenShow,
+  type Values,
+} from "../forms/model";
 import { t } from "../i18n";
 import { anyProjectField, roleField } from "./users";
 
@@ -71,7 +81,9 @@ function Files({ cloud }: { cloud: Cloud }) {
 }
 
 async function authority(city: string): Promise<Cloud["ca"]> {
-  const own = await get<{ host: string }>("/v1/console-certificate").catch(() => undefined);
+  const own = await get<{ host: string }>("/v1/console-certificate").catch((error) => {
+    if (asApiError(error).problem.status !== 404) throw error;
+  });
   if (own?.host === location.hostname) return undefined;
   return { name: `${city}-ca.pem`, pem: await (await read("/v1/app-settings/ca")).text() };
 }
@@ -79,9 +91,18 @@ async function authority(city: string): Promise<Cloud["ca"]> {
 export const lifetimeField = (): Field => ({
   ...numberField(t("Lifetime in days"), 90, 1),
   optional: true,
+  unit: DAYS,
   apiName: "lifetime_s",
   hint: t("Empty: until it is revoked."),
 });
+
+const tokenCall = ({ name, project, role, days }: Values<"name" | "project" | "role" | "days">) =>
+  call("POST", "/v1/api-tokens", {
+    name,
+    project,
+    role: (role as Api["ProjectRole"]) || undefined,
+    lifetime_s: days ? fromUnit(DAYS, days) : undefined,
+  } satisfies Api["ApiTokenCreate"]);
 
 export const configureOpenStack = () =>
   action(t("Configure OpenStack clients"), () => ({
@@ -97,15 +118,11 @@ export const configureOpenStack = () =>
       ["openstack", "config", option("--name", it.name), option("--project", projectName(it.project))],
       [option("--role", it.role), option("--expires", it.days && `${it.days}d`)],
     ],
+    preview: tokenCall,
     async run(it) {
       const { city } = await get<Api["Status"]>("/v1/status");
       const ca = await authority(city);
-      const token = await send<Api["ApiTokenCreated"]>("POST", "/v1/api-tokens", {
-        name: it.name,
-        project: it.project,
-        role: (it.role as Api["ProjectRole"]) || undefined,
-        lifetime_s: Number(it.days) * 86_400 || undefined,
-      } satisfies Api["ApiTokenCreate"]);
+      const token = await sendCall<Api["ApiTokenCreated"]>(tokenCall(it));
       return thenShow(<Files cloud={{ city, token, ca }} />);
     },
   }));

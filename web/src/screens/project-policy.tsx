@@ -1,20 +1,22 @@
 // A project's data policy, its purposes, its trash and its two-person rule.
+
 import { may, projectName } from "../api/access";
-import { send, url } from "../api/client";
+import { call, url } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api, Named } from "../api/types";
 import { inProject, option, splitList } from "../forms/command";
+import { editing } from "../forms/edit";
 import {
   action,
   checkboxField,
+  DAYS,
   type Field,
-  numberField,
   orNone,
   readRows,
   rowsField,
   section,
   selectField,
-  type Values,
+  unitField,
 } from "../forms/model";
 import { switchField, textField, wordChoices } from "../forms/settings";
 import { t } from "../i18n";
@@ -35,6 +37,11 @@ function readClause({ rule }: Api["Clause"]) {
   const [name = "", places = ""] = rule.split(":");
   return { name, places: splitList(places) };
 }
+
+const clausesIn = (rows: string) =>
+  readRows<"name" | "regions" | "countries">(rows).map(
+    (it) => `${it.name}:${splitList(`${it.regions},${it.countries.toUpperCase()}`)}`,
+  );
 
 function policyFields({ classes, policy }: Api["DataRules"]): Record<string, Field | false> {
   const rows = policy.map(readClause).map(({ name, places }) => ({
@@ -61,33 +68,41 @@ function policyFields({ classes, policy }: Api["DataRules"]): Record<string, Fie
       policy: {
         ...rowsField(t("Rules"), t("Add a rule"), columns, rows),
         hint: t("A rule also applies to all more sensitive classes."),
+        parse: clausesIn,
       },
       move: checkboxField(t("Move data that is elsewhere")),
     }),
   };
 }
 
-const rulesIn = (values: Values): Api["DataRulesSet"] => ({
-  classes: CLASSES.filter((it) => values[it]),
-  policy: readRows<"name" | "regions" | "countries">(values.policy ?? "").map(
-    (it) => `${it.name}:${splitList(`${it.regions},${it.countries.toUpperCase()}`)}`,
-  ),
-  move_data: !!values.move,
+type Policy = Record<(typeof CLASSES)[number] | "move", boolean> & { policy: string[] };
+
+/** What the user has not changed comes from `rules`, which may be a policy that is not in force yet. */
+const rulesAfter = (changed: Partial<Policy>, rules: Api["DataRules"]) => ({
+  classes: CLASSES.filter((it) => changed[it] ?? rules.classes.includes(it)),
+  policy: changed.policy ?? rules.policy.map((it) => it.rule),
+  move_data: !!changed.move,
 });
 
-const setPolicy = ({ id, name }: Project, now: Api["DataRules"]) =>
-  action(t("Change the policy"), () => ({
+const setPolicy = ({ id, name }: Project) =>
+  editing<Api["ProjectData"], Policy>(t("Change the policy"), {
     title: `${t("Change the policy")}: ${name}`,
-    verb: t("Save"),
     manual: "operating/residency/a-projects-policy",
-    fields: policyFields(now),
-    command(values) {
-      const { classes, policy, move_data } = rulesIn(values);
+    page: true,
+    read: `/v1/projects/${id}/data-rules`,
+    fields: (now) => policyFields(now.next ?? now.rules),
+    command(changed, now) {
+      const { classes, policy, move_data } = rulesAfter(changed, now.next ?? now.rules);
       const clauses = policy.length > 0 ? policy.map((it) => option("--clause", it)) : "--anywhere";
       return ["project", "policy", projectName(id), option("--class", classes.join()), clauses, move_data && "--move"];
     },
-    run: (values) => send("PUT", `/v1/projects/${id}/data-rules`, rulesIn(values)),
-  }));
+    requests: (changed, now) =>
+      call(
+        "PUT",
+        `/v1/projects/${id}/data-rules`,
+        rulesAfter(changed, now.next ?? now.rules) satisfies Api["DataRulesSet"],
+      ),
+  });
 
 const classify = ({ id }: Project, classes: string[]) =>
   action(t("Classify an object"), () => ({
@@ -106,8 +121,8 @@ const classify = ({ id }: Project, classes: string[]) =>
       class: orNone(selectField(t("Class"), wordChoices(...classes)), t("Default")),
     },
     command: (it) => ["project", "classify", it.kind, it.name, it.class || "default", inProject(id)],
-    run: (it) =>
-      send("PUT", `/v1/projects/${id}/data-class`, {
+    requests: (it) =>
+      call("PUT", `/v1/projects/${id}/data-class`, {
         ...it,
         class: it.class || undefined,
       } satisfies Api["DataClassSet"]),
@@ -119,7 +134,7 @@ function Residency({ item, data: { rules, next, misplaced } }: { item: Project; 
     <Panel
       title={t("Data residency")}
       actions={[
-        may.administer() && setPolicy(item, shown),
+        may.administer() && setPolicy(item),
         may.manage(item.id) && rules.classes.length > 1 && classify(item, rules.classes),
       ]}
     >
@@ -145,25 +160,28 @@ function Residency({ item, data: { rules, next, misplaced } }: { item: Project; 
   );
 }
 
+const BASIS = "legal-basis";
+
 function Purposes({ item }: { item: Project }) {
-  const [purposes, basis] = [item.annotations?.description, item.annotations?.metadata?.["legal-basis"]];
-  const edit = action(t("Edit"), () => ({
+  const [purposes, basis] = [item.annotations?.description, item.annotations?.metadata?.[BASIS]];
+  const edit = editing<Project, { description: string; basis: string }>(t("Edit"), {
     title: `${t("Purposes")}: ${item.name}`,
-    verb: t("Save"),
-    fields: { description: textField(t("Purposes"), purposes), basis: { label: t("Legal basis"), initial: basis } },
-    command: (it) => [
-      "annotate",
-      "project",
-      projectName(item.id),
-      `--description=${it.description}`,
-      `--metadata=legal-basis=${it.basis}`,
+    read: `/v1/projects/${item.id}`,
+    fields: ({ annotations }) => ({
+      description: textField(t("Purposes"), annotations?.description),
+      basis: { ...textField(t("Legal basis"), annotations?.metadata?.[BASIS]), apiName: "metadata" },
+    }),
+    command: ({ description, basis }) => [
+      ["annotate", "project", projectName(item.id)],
+      description !== undefined && `--description=${description}`,
+      basis !== undefined && (basis ? `--metadata=${BASIS}=${basis}` : `--remove-metadata=${BASIS}`),
     ],
-    run: (it) =>
-      send("PATCH", `/v1/annotations/project/${item.id}`, {
-        description: it.description,
-        metadata: { "legal-basis": it.basis },
+    requests: ({ description, basis }) =>
+      call("PATCH", `/v1/annotations/project/${item.id}`, {
+        description,
+        metadata: basis === undefined ? {} : { [BASIS]: basis || null },
       } satisfies Api["AnnotationsChange"]),
-  }));
+  });
   return (
     <Panel title={t("Record of processing")} actions={[may.manage(item.id) && edit]}>
       <Facts
@@ -178,22 +196,19 @@ function Purposes({ item }: { item: Project }) {
 
 function Retention({ project }: { project: string }) {
   const path = `/v1/projects/${project}/trash-settings`;
-  const edit = (seconds: number) =>
-    action(t("Change the retention"), () => ({
-      title: t("Change the retention"),
-      fields: {
-        days: {
-          ...numberField(t("Days"), Math.ceil(seconds / 86_400), 0, 365),
-          hint: t("With 0, deletions are final."),
-        },
-      },
-      command: (it) => ["trash", "retention", `${it.days}d`, inProject(project)],
-      run: (it) => send("PUT", path, { retention_s: Number(it.days) * 86_400 } satisfies Api["TrashSettingsSet"]),
-    }));
+  const edit = editing<Api["TrashSettings"], { retention_s: number }>(t("Change the retention"), {
+    title: t("Change the retention"),
+    read: path,
+    fields: (now) => ({
+      retention_s: { ...unitField(t("Days"), DAYS, now.retention_s), hint: t("With 0, deletions are final.") },
+    }),
+    command: ({ retention_s }) => ["trash", "retention", `${retention_s || 0}s`, inProject(project)],
+    requests: (changed) => call("PUT", path, changed),
+  });
   return (
     <Loaded from={useGet<Api["TrashSettings"]>(path)}>
       {({ retention_s }) => (
-        <Panel title={t("Trash")} actions={[may.manage(project) && edit(retention_s)]}>
+        <Panel title={t("Trash")} actions={[may.manage(project) && edit]}>
           <Facts of={[[t("Retention"), duration(retention_s)]]} />
         </Panel>
       )}

@@ -1,21 +1,12 @@
 // Projects, with their quotas and their people.
 import { may, projectName } from "../api/access";
-import { call } from "../api/client";
+import { call, url } from "../api/client";
 import { useAll, useItems } from "../api/hooks";
 import type { Api } from "../api/types";
 import { option } from "../forms/command";
-import { deletion, type Place } from "../forms/common";
+import { deletion, labelling, type Place } from "../forms/common";
 import { editing, setting } from "../forms/edit";
-import {
-  action,
-  destructive,
-  nameField,
-  numberField,
-  objectField,
-  selectField,
-  sizeField,
-  thenOpen,
-} from "../forms/model";
+import { action, destructive, nameField, numberField, objectField, sizeField, thenOpen } from "../forms/model";
 import { type Label, t } from "../i18n";
 import { mib } from "../i18n/format";
 import { plural, word } from "../i18n/words";
@@ -59,58 +50,46 @@ const setQuota = ({ id, name }: Project) =>
     requests: (changed) => call("PUT", `/v1/projects/${id}/quota`, changed),
   });
 
-const setLimit = ({ id, name, resources = [] }: Project) =>
-  action(t("Change another limit"), () => ({
+const setLimits = ({ id, name }: Project) =>
+  editing<Project, Record<string, number>>(t("Change another limit"), {
     title: `${t("Change another limit")}: ${name}`,
-    verb: t("Save"),
     intro: t("A lower quota stops nothing that exists already."),
-    fields: {
-      kind: selectField(
-        t("Kind"),
-        resources.map((it) => ({ value: it.kind, text: `${plural(it.kind)} (${it.limit})` })),
-        "database",
+    read: `/v1/projects/${id}`,
+    fields: ({ resources = [] }) =>
+      Object.fromEntries(
+        resources.map(({ kind, limit }) => [
+          kind,
+          setting(`--limit=${kind.replaceAll("_", "-")}=%`, numberField(plural(kind), limit, 0)),
+        ]),
       ),
-      limit: { ...numberField(t("Quota"), 0, 0), initial: "" },
-    },
-    command: (it) => ["project", "quota", projectName(id), "--limit", `${it.kind.replaceAll("_", "-")}=${it.limit}`],
-    requests: (it) =>
-      call("PUT", `/v1/projects/${id}/quota/${it.kind}`, { limit: Number(it.limit) } satisfies Api["ResourceQuotaSet"]),
-  }));
+    command: ["project", "quota", projectName(id)],
+    requests: (changed) =>
+      Object.entries(changed).map(([kind, limit]) => call("PUT", `/v1/projects/${id}/quota/${kind}`, { limit })),
+  });
 
-/** A manager may not list users, and types the name. */
-function roleActions({ id, name }: Project) {
-  const user = () => (may.audit() ? objectField(t("User"), "/v1/users") : { label: t("User name") });
-  return [
-    action(t("Grant a role"), () => ({
-      title: `${t("Grant a role")}: ${name}`,
-      fields: { user: user(), role: roleField() },
-      command: (it) => ["user", "grant", it.user, "--role", it.role, "--in", projectName(id)],
-      requests: (it) => call("PUT", grantPath(it.user, id), { role: it.role }),
-    })),
-    !may.audit() &&
-      destructive(t("Remove a role"), () => ({
-        title: `${t("Remove a role")}: ${name}`,
-        fields: { user: user() },
-        command: (it) => ["user", "revoke", it.user, "--in", projectName(id)],
-        requests: (it) => call("DELETE", grantPath(it.user, id)),
-      })),
-  ];
-}
+const grantRole = ({ id, name }: Project) =>
+  action(t("Grant a role"), () => ({
+    title: `${t("Grant a role")}: ${name}`,
+    // A manager may not list the city's users, and types the name.
+    fields: { user: may.audit() ? objectField(t("User"), "/v1/users") : { label: t("User name") }, role: roleField() },
+    command: (it) => ["user", "grant", it.user, "--role", it.role, "--in", projectName(id)],
+    requests: (it) => call("PUT", grantPath(it.user, id), { role: it.role }),
+  }));
 
 function People({ project }: { project: Project }) {
   const roleOf = (user: Api["User"]) => user.grants.find((it) => it.project === project.id)?.role;
   return (
     <Section title={t("People")}>
-      <Loaded from={useItems<Api["User"]>("/v1/users")}>
+      <Loaded from={useItems<Api["User"]>(url("/v1/users", { project: project.id }))}>
         {(all) => (
           <Table
             label={t("People")}
-            rows={all.filter(roleOf)}
+            rows={all}
             empty={t("Nobody has a role in this project yet.")}
             columns={[
-              [t("User"), (it) => <Link to="users" item={it} />],
+              [t("User"), (it) => (may.audit() ? <Link to="users" item={it} /> : it.name)],
               [t("Role"), (it) => word(roleOf(it) ?? "")],
-              may.administer() && [
+              may.manage(project.id) && [
                 "",
                 (it) => <ActionButton action={!it.directory && revokeGrant(it.name, project.id)} look="small" />,
               ],
@@ -184,7 +163,7 @@ function Summary({ item }: { item: Project }) {
           ))}
         </div>
       </Section>
-      {may.audit() && <People project={item} />}
+      {(may.audit() || may.manage(item.id)) && <People project={item} />}
       {may.seeWorkloads(item.id) && <Files project={item.id} />}
     </>
   );
@@ -210,9 +189,10 @@ export const projectList = screenOf<Project>({
   owner: "city",
   create,
   actions: (it) => [
-    ...(may.manage(it.id) ? roleActions(it) : []),
+    may.manage(it.id) && grantRole(it),
     may.administer() && setQuota(it),
-    may.administer() && setLimit(it),
+    may.administer() && setLimits(it),
+    may.administer() && labelling(PROJECTS, { ...it, name: projectName(it.id) }),
     may.administer() && deletion(PROJECTS, { ...it, name: projectName(it.id) }, "?purge=true"),
     may.administer() && erase(it),
   ],

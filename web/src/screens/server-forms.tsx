@@ -1,13 +1,14 @@
 // What can be done with a server.
 
 import { may } from "../api/access";
-import { send, url } from "../api/client";
+import { call, url } from "../api/client";
 import { useGet } from "../api/hooks";
 import { city, hasOneServer } from "../api/live";
 import type { Api } from "../api/types";
 import { commandLine, gibToMib, on, option, size } from "../forms/command";
+import { labelling } from "../forms/common";
 import { action, advanced, checkboxField, destructive, sizeField, thenOpen, thenShow } from "../forms/model";
-import { operate, report } from "../forms/operation";
+import { operation, report } from "../forms/operation";
 import { t } from "../i18n";
 import { dateTime } from "../i18n/format";
 import { say } from "../i18n/said";
@@ -25,9 +26,9 @@ export const addServer = () =>
       "Install the Debian package on the new server. Then create a join token, and run the command that you get.",
     ),
     command: () => ["token", "create"],
-    async run() {
-      const made = await send<Api["JoinTokenCreated"]>("POST", "/v1/join-tokens", {});
-      return thenShow(
+    requests: () => call("POST", "/v1/join-tokens", {}),
+    done: (made: Api["JoinTokenCreated"]) =>
+      thenShow(
         <>
           <Command
             label={t("Run this as root on the new server")}
@@ -36,8 +37,7 @@ export const addServer = () =>
           <p>{t("The token admits one server, until {time}.", { time: dateTime(made.expires_at) })}</p>
           {made.needs_approval && <p>{t("An administrator then has to approve the server.")}</p>}
         </>,
-      );
-    },
+      ),
   }));
 
 export const upgradeServers = () =>
@@ -45,18 +45,13 @@ export const upgradeServers = () =>
   action(t("Update all servers"), () => ({
     title: t("Update all servers"),
     manual: "operating/upgrade",
-    intro: t(
-      "Each server in turn hands over its services, installs updates, and restarts if needed. Services that cannot move are interrupted.",
-    ),
     fields: {
       check: checkboxField(t("Only check for updates")),
       offline: advanced(checkboxField(t("Use only the package files on the servers"))),
     },
     command: (it) => ["upgrade", !!it.check && "--check", !!it.offline && "--offline"],
-    async run(it, context) {
-      const { notes } = await operate("/v1/upgrade", { check: !!it.check, offline: !!it.offline }, context);
-      return thenShow(report(t("Finished"), notes));
-    },
+    requests: (it) => operation("/v1/upgrade", { check: !!it.check, offline: !!it.offline }),
+    done: (_answer, _values, notes) => thenShow(report(t("Finished"), notes)),
   }));
 
 export const approve = (applicant: Api["JoinApplicant"]) =>
@@ -65,7 +60,7 @@ export const approve = (applicant: Api["JoinApplicant"]) =>
     title: `${t("Approve")}: ${applicant.name}`,
     intro: t("A server can read all of the city's state. Check that it shows the id {id}.", { id: applicant.id }),
     command: () => ["node", "approve", applicant.id],
-    run: () => send("POST", "/v1/join-approval/approve", { node: applicant.id } satisfies Api["JoinApprove"]),
+    requests: () => call("POST", "/v1/join-approval/approve", { node: applicant.id } satisfies Api["JoinApprove"]),
   }));
 
 const names = (list: string[]) => ({ names: list.map(say).join(", ") });
@@ -97,9 +92,19 @@ function Affected({ preview, services }: { preview: Preview; services: Api["Affe
   );
 }
 
+function Remedies({ preview }: { preview: Preview }) {
+  const commands = new Set(withEffect(preview, "stops").flatMap((service) => service.remedy ?? []));
+  return (
+    <>
+      {[...commands].map((line) => (
+        <Command key={line} label={t("This command keeps a service running without this server")} line={line} />
+      ))}
+    </>
+  );
+}
+
 function Stops({ preview }: { preview: Preview }) {
   const services = withEffect(preview, "stops");
-  const commands = [...new Set(services.flatMap((service) => service.remedy ?? []))];
   return (
     <>
       {preview.loses_quorum && <p>{t("Without this server, changes and failovers stop.")}</p>}
@@ -111,9 +116,7 @@ function Stops({ preview }: { preview: Preview }) {
           <Affected preview={preview} services={services} />
         </>
       )}
-      {commands.map((line) => (
-        <Command key={line} label={t("This command prevents that")} line={line} />
-      ))}
+      <Remedies preview={preview} />
     </>
   );
 }
@@ -154,6 +157,7 @@ function Obstacles({ preview }: { preview: Preview }) {
   );
 }
 
+/** What the dry run leaves out: it names only the services that stop or pause. */
 function DrainPreview({ node }: { node: Node }) {
   return (
     <Loaded from={useGet<Preview>(previewPath(node, "drain"), "once")}>
@@ -162,7 +166,7 @@ function DrainPreview({ node }: { node: Node }) {
           {hasOneServer() && (
             <p>{t("The city has one server, so nothing can move, and nothing new starts during its maintenance.")}</p>
           )}
-          <Impact preview={it} />
+          <Remedies preview={it} />
           {it.restarted?.map(({ vm, why }) => (
             <p key={vm.id}>
               {t("Cannot move live")}: {nameOf(it, vm)}: <Said text={why} />
@@ -184,12 +188,6 @@ function RemovalPreview({ node }: { node: Node }) {
   const preview = useGet<Preview>(previewPath(node, "removal"), "once");
   return (
     <>
-      <p>
-        {node.phase === "down"
-          ? t("The server leaves the city for good. Data that only this server has is lost.")
-          : t("The server leaves the city for good. Start its maintenance first.")}
-      </p>
-      {node.phase === "down" && <p>{t("Any mail that is still in its queue is lost.")}</p>}
       <Loaded from={preview}>
         {(it) => (
           <>
@@ -208,7 +206,7 @@ function RemovalPreview({ node }: { node: Node }) {
           </>
         )}
       </Loaded>
-      {preview.data && <Impact preview={preview.data} />}
+      {preview.data && <Remedies preview={preview.data} />}
       {!!preview.data?.fewer_replicas?.length && (
         <p>
           {t("These have one replica less until another server joins: {names}.", names(preview.data.fewer_replicas))}
@@ -228,7 +226,7 @@ export const revokeJoinToken = ({ id }: Api["JoinToken"]) =>
   action(t("Revoke"), () => ({
     title: `${t("Revoke")}: ${t("Unused join token")}`,
     command: () => ["token", "delete", id],
-    run: () => send("DELETE", `/v1/join-tokens/${id}`),
+    requests: () => call("DELETE", `/v1/join-tokens/${id}`),
   }));
 
 /** What a drain still waits for, or that it has ended. */
@@ -263,57 +261,50 @@ export function DrainProgress({ node }: { node: Node }) {
   );
 }
 
-function RestartPreview({ node }: { node: Node }) {
-  return (
-    <>
-      <p>{t("The server stays in maintenance until you return it to service.")}</p>
-      <Loaded from={useGet<Preview>(previewPath(node, "loss"), "once")}>{(now) => <Impact preview={now} />}</Loaded>
-    </>
-  );
-}
+const RestartPreview = ({ node }: { node: Node }) => (
+  <Loaded from={useGet<Preview>(previewPath(node, "loss"), "once")}>{(now) => <Impact preview={now} />}</Loaded>
+);
 
 export function serverActions(node: Node) {
   if (!may.operate()) return [];
   const path = `/v1/nodes/${node.id}`;
-  const simple = (label: string, verb: string, intro: string) =>
+  const simple = (label: string, verb: string) =>
     action(label, () => ({
       title: `${label}: ${node.name}`,
-      intro,
       command: () => on(`node ${verb}`, node),
-      run: () => send("POST", `${path}/${verb}`),
+      requests: () => call("POST", `${path}/${verb}`),
     }));
   const isDown = node.phase === "down";
   return [
     node.schedulable && !node.draining
-      ? simple(
-          t("Take no new workloads"),
-          "cordon",
-          t("The server gets no new workloads. Those that it has keep running."),
-        )
-      : simple(t("Return to service"), "uncordon", t("The server gets new workloads again.")),
+      ? simple(t("Take no new workloads"), "cordon")
+      : simple(t("Return to service"), "uncordon"),
     node.draining &&
       !isDown &&
       workloadsOn(node) === 0 &&
       destructive(t("Restart the server"), () => ({
         title: `${t("Restart the server")}: ${node.name}`,
-        loses: () => <RestartPreview node={node} />,
+        intro: <RestartPreview node={node} />,
         command: () => on("node restart", node),
-        run: () => send("POST", `${path}/restart`),
+        requests: () => call("POST", `${path}/restart`),
       })),
     !node.draining &&
       destructive(t("Start maintenance"), () => ({
         title: `${t("Start maintenance")}: ${node.name}`,
-        loses: () => <DrainPreview node={node} />,
+        intro: <DrainPreview node={node} />,
         command: () => on("node drain", node),
-        run: () => send("POST", `${path}/drain`),
+        requests: () => call("POST", `${path}/drain`),
       })),
+    labelling({ path: "nodes", noun: "node" }, node),
     destructive(t("Remove"), () => ({
       title: `${t("Remove")}: ${node.name}`,
-      loses: () => <RemovalPreview node={node} />,
+      intro: <RemovalPreview node={node} />,
       manual: "operating/node-lost/replacing-a-failed-server",
+      warning: () => isDown && t("Any mail that is still in its queue is lost."),
       confirm: () => node.name,
       command: () => on("node remove", node, isDown && "--force"),
-      run: () => send("DELETE", url(path, { force: isDown || undefined })).then(() => thenOpen("servers")),
+      requests: () => call("DELETE", url(path, { force: isDown || undefined })),
+      done: () => thenOpen("servers"),
     })),
   ];
 }
@@ -323,10 +314,9 @@ export const addDisk = (node: Node, device: Api["Device"]) =>
   !device.in_use &&
   destructive(t("Use for volumes"), () => ({
     title: `${t("Use for volumes")}: ${device.name}`,
-    loses: () => t("The disk is formatted. Everything on it is lost."),
     confirm: () => device.path,
     command: () => on("storage add", node, device.name),
-    run: () => send("POST", `/v1/nodes/${node.id}/disks`, { device: device.name } satisfies Api["DiskAdd"]),
+    requests: () => call("POST", `/v1/nodes/${node.id}/disks`, { device: device.name } satisfies Api["DiskAdd"]),
   }));
 
 export const addLun = (node: Node) =>
@@ -335,14 +325,11 @@ export const addLun = (node: Node) =>
     title: `${t("Add a LUN")}: ${node.name}`,
     fields: {
       device: { label: "URL", hint: "iscsi://10.0.0.9/iqn.2001-04.org.example:scp/1" },
-      user: { label: `${t("User")} (CHAP)`, optional: true, autocomplete: "off" },
+      user: { label: `${t("User")} (CHAP)`, optional: true, autocomplete: "off", apiName: "chap.user" },
       chap: { label: `${t("Password")} (CHAP)`, type: "password", optional: true, autocomplete: "new-password" },
       san: advanced({ label: "SAN", hint: t("The disks of one SAN are one failure domain."), optional: true }),
       overwrite: advanced(checkboxField(t("Overwrite data of no known format"))),
     },
-    loses: (it) =>
-      it.overwrite ? t("The disk is formatted. Everything on it is lost.") : t("The LUN is formatted if it is empty."),
-    confirm: (it) => !!it.overwrite && node.name,
     command: (it) =>
       on(
         "storage add",
@@ -352,8 +339,8 @@ export const addLun = (node: Node) =>
         option("--san", it.san),
         !!it.overwrite && "--overwrite",
       ),
-    run: (it) =>
-      send("POST", `/v1/nodes/${node.id}/disks`, {
+    requests: (it) =>
+      call("POST", `/v1/nodes/${node.id}/disks`, {
         device: it.device,
         chap: it.user || it.chap ? { user: it.user, password: it.chap } : undefined,
         san: it.san || undefined,
@@ -370,8 +357,8 @@ export const addLogicalVolume = (node: Node) =>
       gib: sizeField(t("Disk"), 100 * 1024, "lvm.size_mib"),
     },
     command: (it) => on("storage add", node, option("--lvm", it.group), "--size", size(gibToMib(it.gib))),
-    run: (it) =>
-      send("POST", `/v1/nodes/${node.id}/disks`, {
+    requests: (it) =>
+      call("POST", `/v1/nodes/${node.id}/disks`, {
         lvm: { group: it.group, size_mib: gibToMib(it.gib) },
       } satisfies Api["DiskAdd"]),
   }));
@@ -382,7 +369,6 @@ export const removeDisk = (node: Node, disk: Api["Disk"]) =>
   disk.phase !== "leaving" &&
   destructive(t("Remove"), () => ({
     title: `${t("Remove")}: ${disk.name}`,
-    loses: () => t("Its replicas move to other disks, and its capacity is no longer offered."),
     command: () => on("storage remove", node, disk.name),
-    run: () => send("DELETE", `/v1/nodes/${node.id}/disks/${disk.id}`),
+    requests: () => call("DELETE", `/v1/nodes/${node.id}/disks/${disk.id}`),
   }));

@@ -1,8 +1,10 @@
 // Servers and their disks.
+
 import { may } from "../api/access";
 import { useAll, useItems } from "../api/hooks";
 import { city } from "../api/live";
 import type { Api } from "../api/types";
+import { isOffForMaintenance } from "../health/incidents";
 import { t } from "../i18n";
 import { country, dateTime, mib, roughly } from "../i18n/format";
 import { word } from "../i18n/words";
@@ -33,6 +35,8 @@ type Node = Api["Node"];
 
 const phaseOf = (node: Node) =>
   nodePhase({ ...node, answers: city.get()?.status.nodes.find((it) => it.id === node.id)?.answers });
+
+const isPlannedOff = (node: Node) => isOffForMaintenance(city.get()?.status, node.name);
 
 function Summary({ item }: { item: Node }) {
   const workloads = useWorkloads();
@@ -171,7 +175,7 @@ const Pages = screenOf<Node>({
   title: "Servers",
   about: "The machines of the city. Each one runs workloads and answers any request.",
   owner: "city",
-  phase: phaseOf,
+  phase: (it) => (isPlannedOff(it) ? "maintenance" : phaseOf(it)),
   create: () => [addServer(), upgradeServers()],
   actions: serverActions,
   columns: () => [
@@ -183,8 +187,8 @@ const Pages = screenOf<Node>({
   ],
   Notice: ({ item }) =>
     item.down ? (
-      <p class="notice bad">
-        {t("Declared down")}: <Ago time={item.down.since} />
+      <p class={isPlannedOff(item) ? "notice idle" : "notice bad"}>
+        {isPlannedOff(item) ? t("Switched off for maintenance") : t("Declared down")}: <Ago time={item.down.since} />
       </p>
     ) : (
       item.draining && <DrainProgress node={item} />

@@ -1,6 +1,6 @@
 // The tunnels between the servers: their encryption, and each server's network driver.
 import { may } from "../api/access";
-import { send } from "../api/client";
+import { call } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api } from "../api/types";
 import { action, destructive } from "../forms/model";
@@ -12,23 +12,13 @@ const useTunnels = () => useGet<Api["Tunnels"]>("/v1/tunnels").data;
 const switching = (encrypted: boolean) => ({
   title: t("Traffic between servers"),
   command: () => ["network", "encryption", encrypted ? "on" : "off"],
-  run: () => send("PUT", "/v1/tunnels", { encrypted } satisfies Api["TunnelsChange"]),
+  requests: () => call("PUT", "/v1/tunnels", { encrypted } satisfies Api["TunnelsChange"]),
 });
 
 function switchOf({ encryption, nodes }: Api["Tunnels"]) {
   if (!may.administer()) return false;
-  if (encryption !== "off")
-    return destructive(t("Stop encrypting"), () => ({
-      ...switching(false),
-      loses: () => t("The traffic of VMs between servers is not encrypted."),
-    }));
-  return (
-    nodes.some((it) => it.wireguard_key) &&
-    action(t("Encrypt"), () => ({
-      ...switching(true),
-      intro: t("Encryption lowers the MTU of networks. Running VMs keep working."),
-    }))
-  );
+  if (encryption !== "off") return destructive(t("Stop encrypting"), () => switching(false));
+  return nodes.some((it) => it.wireguard_key) && action(t("Encrypt"), () => switching(true));
 }
 
 export function TunnelEncryption() {

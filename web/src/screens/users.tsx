@@ -1,36 +1,43 @@
 // Users and their roles.
-import { may, projectName, projects } from "../api/access";
-import { call, send } from "../api/client";
+
+import { may, projectName, projects, viewer } from "../api/access";
+import { call, session } from "../api/client";
 import type { Api } from "../api/types";
 import { on, option } from "../forms/command";
-import { deletion, type Place, pathOf } from "../forms/common";
+import { deletion, labelling, type Place, pathOf } from "../forms/common";
 import { editing, setting } from "../forms/edit";
 import { action, destructive, type Field, nameField, orNone, selectField, thenOpen } from "../forms/model";
-import { textField, wordChoices } from "../forms/settings";
+import { switchField, textField, wordChoices } from "../forms/settings";
 import { t } from "../i18n";
 import { word } from "../i18n/words";
+import { isPasswordChanged } from "../shell/Login";
 import { ActionButton, Actions } from "../ui/Actions";
 import { screenOf } from "../ui/kind";
 import { Link, Section } from "../ui/parts";
 import { Table } from "../ui/Table";
 
 type User = Api["User"];
+type Person = Pick<User, "id" | "name">;
 const USERS: Place = { path: "users", noun: "user" };
 
 export const roleField = (): Field => ({
   ...selectField(t("Role in the project"), wordChoices("reader", "member", "manager"), "member"),
   hint: t("Readers look, members also change, managers also grant roles."),
 });
-const cityRoleField = (): Field => ({
-  ...selectField(t("Role in the city"), wordChoices("auditor", "operator", "admin")),
-  hint: t("Auditors read records, operators look after servers, administrators may do everything."),
-});
+const CITY_ROLES = ["auditor", "operator", "admin"] as const;
+const aboutCityRoles = () =>
+  t("Auditors read records, operators look after servers, administrators may do everything.");
 export const anyProjectField = () =>
   selectField(
     t("Project"),
     projects().map(({ id }) => ({ value: id, text: projectName(id) })),
   );
-export const newPasswordField = (): Field => ({
+export const currentPasswordField = (): Field => ({
+  label: t("Current password"),
+  type: "password",
+  autocomplete: "current-password",
+});
+const newPasswordField = (): Field => ({
   label: t("New password"),
   type: "password",
   autocomplete: "new-password",
@@ -46,9 +53,9 @@ export const createUser = () =>
       full_name: { label: t("Full name"), optional: true },
       email: { label: t("Mail address"), optional: true },
       password: newPasswordField(),
-      project: orNone(anyProjectField()),
-      role: roleField(),
-      city: orNone(cityRoleField()),
+      project: { ...orNone(anyProjectField()), apiName: "grants" },
+      role: { ...roleField(), when: (it) => !!it.project },
+      city: { ...orNone(selectField(t("Role in the city"), wordChoices(...CITY_ROLES))), hint: aboutCityRoles() },
     },
     command: (it) => [
       "user",
@@ -59,47 +66,64 @@ export const createUser = () =>
       option("--grant", it.project && `${projectName(it.project)}=${it.role}`),
       option("--city", it.city),
     ],
-    async run({ name, full_name, email, password, project, role, city }) {
-      const user = await send<User>("POST", "/v1/users", {
+    requests: ({ name, full_name, email, password, project, role, city }) =>
+      call("POST", "/v1/users", {
         name,
         full_name,
         email,
         password,
         grants: project ? [{ project, role: role as Api["ProjectRole"] }] : [],
         city_roles: city ? [city as Api["CityRole"]] : [],
-      } satisfies Api["UserCreate"]);
-      return thenOpen("users", user.id);
-    },
+      } satisfies Api["UserCreate"]),
+    done: (made: User) => thenOpen("users", made.id),
   }));
 
-const update = (user: User, body: Api["UserUpdate"]) => send("PATCH", pathOf(USERS, user), body);
+const update = (user: Person, body: Api["UserUpdate"]) => call("PATCH", pathOf(USERS, user), body);
 export const grantPath = (user: string, project: string) => `/v1/users/${encodeURIComponent(user)}/grants/${project}`;
 
 export const revokeGrant = (user: string, project: string) =>
   may.manage(project) &&
   destructive(t("Remove"), () => ({
     title: `${t("Remove")}: ${user}, ${projectName(project)}`,
-    loses: () => t("The user loses the access that this role gives."),
     command: () => ["user", "revoke", user, "--in", projectName(project)],
-    run: () => send("DELETE", grantPath(user, project)),
+    requests: () => call("DELETE", grantPath(user, project)),
   }));
 
-export const endSessions = (user: Pick<User, "id" | "name">) =>
+export const endSessions = (user: Person) =>
   destructive(t("End all sessions"), () => ({
     title: `${t("End all sessions")}: ${user.name}`,
-    loses: () =>
-      `${t("Every login of this user ends, in browsers and in scpctl.")} ${t("The user's API tokens are revoked too.")}`,
     command: () => on("user revoke-tokens", user),
-    run: () => send("PATCH", pathOf(USERS, user), { revoke_tokens: true } satisfies Api["UserUpdate"]),
+    requests: () => update(user, { revoke_tokens: true }),
   }));
 
-export const disableTotp = (user: Pick<User, "id" | "name">) =>
+export const disableTotp = (user: Person) =>
   destructive(t("Turn off two-factor login"), () => ({
     title: `${t("Turn off two-factor login")}: ${user.name}`,
-    loses: () => t("The password alone is then enough to log in."),
     command: () => on("user totp disable", user),
-    run: () => send("DELETE", `${pathOf(USERS, user)}/totp`),
+    requests: () => call("DELETE", `${pathOf(USERS, user)}/totp`),
   }));
+
+export function setPassword(user: Person) {
+  const isOwn = user.id === viewer.get()?.me.user;
+  return action(t("Set the password"), () => ({
+    title: `${t("Set the password")}: ${user.name}`,
+    fields: { current_password: isOwn && currentPasswordField(), password: newPasswordField() },
+    // A form with the present password has no preview.
+    warning: () => isOwn && t("Every login of this user ends, in browsers and in scpctl."),
+    command: () => ["user", "password", !isOwn && user.name],
+    requests: ({ current_password, password }) =>
+      call("PUT", `${pathOf(USERS, user)}/password`, {
+        current_password: current_password || undefined,
+        password,
+      } satisfies Api["PasswordSet"]),
+    done() {
+      if (!isOwn) return undefined;
+      isPasswordChanged.set(true);
+      session.set(undefined);
+      return undefined;
+    },
+  }));
+}
 
 function actions(user: User) {
   if (!may.administer()) return [];
@@ -114,25 +138,17 @@ function actions(user: User) {
           email: setting("--email=%", textField(t("Mail address"), now.email)),
         }),
         command: on("user set", user),
-        requests: (changed) => call("PATCH", pathOf(USERS, user), changed),
+        requests: (changed) => update(user, changed),
       }),
-    !user.directory &&
-      action(t("Set the password"), () => ({
-        title: `${t("Set the password")}: ${user.name}`,
-        intro: t("Every login of this user ends, and their API tokens are suspended."),
-        fields: { password: newPasswordField() },
-        command: () => on("user password", user),
-        run: ({ password }) =>
-          send("PUT", `${pathOf(USERS, user)}/password`, { password } satisfies Api["PasswordSet"]),
-      })),
+    !user.directory && setPassword(user),
     action(label, () => ({
       title: `${label}: ${user.name}`,
-      intro: t("A disabled user cannot log in, and keeps all roles."),
       command: () => on(user.enabled ? "user disable" : "user enable", user),
-      run: () => update(user, { enabled: !user.enabled }),
+      requests: () => update(user, { enabled: !user.enabled }),
     })),
     endSessions(user),
     !!user.has_totp && disableTotp(user),
+    labelling(USERS, user),
     deletion(USERS, user),
   ];
 }
@@ -143,25 +159,24 @@ function grants(user: User) {
       title: `${t("Grant a role in a project")}: ${user.name}`,
       fields: { project: anyProjectField(), role: roleField() },
       command: ({ project, role }) => on("user grant", user, "--role", role, "--in", projectName(project)),
-      run: ({ project, role }) => send("PUT", grantPath(user.id, project), { role }),
+      requests: ({ project, role }) => call("PUT", grantPath(user.id, project), { role }),
     })),
-    action(t("Grant a role in the city"), () => ({
-      title: `${t("Grant a role in the city")}: ${user.name}`,
-      fields: { role: cityRoleField() },
-      command: ({ role }) => on("user grant", user, "--city", role),
-      run: ({ role }) => update(user, { city_roles: [...new Set([...user.city_roles, role as Api["CityRole"]])] }),
-    })),
+    editing<User, Record<Api["CityRole"], boolean>>(t("Change the roles in the city"), {
+      title: `${t("Change the roles in the city")}: ${user.name}`,
+      intro: aboutCityRoles(),
+      read: pathOf(USERS, user),
+      fields: (now) =>
+        Object.fromEntries(CITY_ROLES.map((role) => [role, switchField(word(role), now.city_roles.includes(role))])),
+      command(changed) {
+        const [role, another] = CITY_ROLES.filter((it) => it in changed);
+        return !!role && !another && on(changed[role] ? "user grant" : "user revoke", user, "--city", role);
+      },
+      requests: (_changed, _now, all) => update(user, { city_roles: CITY_ROLES.filter((role) => all[role]) }),
+    }),
   ];
 }
 
 function Roles({ item }: { item: User }) {
-  const revoke = (role: string) =>
-    destructive(t("Remove"), () => ({
-      title: `${t("Remove")}: ${item.name}, ${word(role)}`,
-      loses: () => t("The user loses the access that this role gives."),
-      command: () => on("user revoke", item, "--city", role),
-      run: () => update(item, { city_roles: item.city_roles.filter((it) => it !== role) }),
-    }));
   const rows: { role: string; project?: string }[] = [...item.city_roles.map((role) => ({ role })), ...item.grants];
   return (
     <Section title={t("Roles")} aside={may.administer() && !item.directory && <Actions of={grants(item)} />}>
@@ -178,9 +193,7 @@ function Roles({ item }: { item: User }) {
           may.administer() &&
             !item.directory && [
               "",
-              (it) => (
-                <ActionButton action={it.project ? revokeGrant(item.name, it.project) : revoke(it.role)} look="small" />
-              ),
+              (it) => <ActionButton action={!!it.project && revokeGrant(item.name, it.project)} look="small" />,
             ],
         ]}
       />

@@ -1,8 +1,11 @@
 // The picture of the servers, with what runs on each.
+
 import { may, scope } from "../api/access";
 import { url } from "../api/client";
 import { LIMIT_MAX, type Loading, scan, useLoad } from "../api/hooks";
+import { city } from "../api/live";
 import type { Api, App, Database, Reference, Volume } from "../api/types";
+import { isOffForMaintenance } from "../health/incidents";
 import { t } from "../i18n";
 import { mib } from "../i18n/format";
 import { phase, word } from "../i18n/words";
@@ -89,17 +92,18 @@ export const nodePhase = (node: Pick<Api["NodeBrief"], "phase" | "answers">) =>
 
 function Server({ node, brief, workloads }: { node: Reference; brief?: Api["NodeBrief"]; workloads?: Workload[] }) {
   const isLost = brief !== undefined && ["down", "unreachable"].includes(nodePhase(brief));
+  const isPlanned = isOffForMaintenance(city.get()?.status, node.name);
   const here = workloads
     ?.filter((it) => it.node?.id === node.id)
     .map((it) => (isLost ? { ...it, phase: "unknown" } : it));
   return (
-    <li class={isLost ? "card server lost" : "card server"}>
+    <li class={isLost && !isPlanned ? "card server lost" : "card server"}>
       <div class="row">
         <h3>
           <Link to="servers" item={node} />
         </h3>
         {brief && <span class="muted">{brief.zone}</span>}
-        {brief && <Phase of={nodePhase(brief)} />}
+        {brief && <Phase of={isPlanned ? "maintenance" : nodePhase(brief)} />}
       </div>
       {brief && (
         <Meter label={t("Memory")} used={brief.allocated.memory_mib} total={brief.offered.memory_mib} format={mib} />

@@ -1,14 +1,18 @@
 // The login page. It asks for a code only when the API says that the user has TOTP.
 import { useEffect, useState } from "preact/hooks";
 import { isLogoutPending, logIn, viewer } from "../api/access";
-import { type ApiError, asApiError, get, send, unreachable } from "../api/client";
+import { type ApiError, asApiError, get, send, session, unreachable } from "../api/client";
 import { SILENCE_MS } from "../api/live";
 import type { Api } from "../api/types";
 import { t } from "../i18n";
-import { useStore } from "../store";
+import { store, useStore } from "../store";
 import { Problem, Secret } from "../ui/notices";
 import { Labelled, PageHeader } from "../ui/parts";
 import { Brand, Preferences } from "./Preferences";
+
+/** The user's own change of their password has ended the last session. */
+export const isPasswordChanged = store(false);
+session.subscribe(() => session.get() && isPasswordChanged.set(false));
 
 function Refusal({ error }: { error: ApiError }) {
   const { code, status } = error.problem;
@@ -78,6 +82,7 @@ export function Login() {
   const [needsCode, setNeedsCode] = useState(false);
   const [isBusy, setBusy] = useState(false);
   const isPending = useStore(isLogoutPending);
+  const hasNewPassword = useStore(isPasswordChanged);
   const submit = async (event: SubmitEvent) => {
     event.preventDefault();
     const data = new FormData(event.currentTarget as HTMLFormElement);
@@ -104,6 +109,11 @@ export function Login() {
       <Brand name="Storm Cloud Platform" />
       <form class="card stack" onSubmit={submit}>
         <PageHeader title={t("Log in")} />
+        {hasNewPassword && (
+          <p class="notice good" role="status">
+            {t("Your password is changed, and all your logins have ended. Log in with the new password.")}
+          </p>
+        )}
         {isPending && (
           <p class="notice warn" role="status">
             {t("You are logged out on this server. The others follow when the city has a quorum again.")}

@@ -30,7 +30,7 @@ async function replaceRecoveryCode(admin) {
   await scpctl("encryption replace-code --yes");
   await admin.go("#/");
   await admin.press("Create a new code");
-  await admin.dialog.getByText("add a target in an empty location").waitFor();
+  await admin.dialog.getByText("Backups continue with a new key").waitFor();
   const code = await admin.dialog.locator(".intro code").textContent();
   await admin.dialog.getByLabel(FIELD).fill(code);
   await admin.confirm();

@@ -1,7 +1,7 @@
 // The city's settings, people and policies. Each task undoes what would affect the others.
 import assert from "node:assert/strict";
 import { cpSync } from "node:fs";
-import { scpctl, settings, shell, until } from "../city.mjs";
+import { PASSWORD, scpctl, settings, shell, until } from "../city.mjs";
 import { openObject } from "../journey.mjs";
 import { visit } from "../visitor.mjs";
 
@@ -46,6 +46,11 @@ async function setUpAlerts(admin) {
   await received("RCPT TO:<it@town.example>");
   await close(admin);
   await admin.inspect("settings-alerts-filled");
+  await admin.tab("Mail");
+  await admin.press("Remove");
+  await admin.dialog.getByText(/on-call stops sending warnings/).waitFor();
+  await admin.closeForm();
+  await admin.tab("Alerts");
   await admin.submit("Remove", {}, admin.row("on-call"));
   await assert.rejects(scpctl("alert show on-call"));
 }
@@ -133,6 +138,63 @@ async function editUser(admin) {
   await admin.submit("Edit", { "Full name": "Ana Simões", "Mail address": "ana@town.example" });
   const { full_name, email } = await scpctl("user show ana");
   assert.deepEqual([full_name, email], ["Ana Simões", "ana@town.example"]);
+
+  await openObject(admin, "users", settings.user);
+  await admin.press("Disable");
+  await admin.dialog.getByText(/you disable your own account/i).waitFor();
+  await admin.closeForm();
+  await admin.press("Set the password");
+  await admin.dialog.getByLabel("Current password").waitFor();
+  await admin.closeForm();
+}
+
+/** A manager's request to switch off the project's rule, which she repeats after its approval. */
+async function requestApproval(manager, admin) {
+  await manager.logIn("eva", PASSWORD);
+  await openObject(manager, "projects", "clinic");
+  await manager.row("eva").getByText("Manager").waitFor();
+  await manager.press("Grant a role");
+  await manager.fill({ "User name": "eva" });
+  await manager.dialog.getByText(/you demote yourself/i).waitFor();
+  await manager.closeForm();
+
+  await manager.tab("Data policy");
+  await manager.submit("Name the approvers", { Approvers: `eva, ${settings.user}` });
+  manager.expected = ["403", "409"];
+  await assert.rejects(manager.submit("Name the approvers", { Approvers: "" }), /approv/);
+  await manager.closeForm();
+  await manager.go("#/approvals");
+  await manager.main.getByText("eva has to repeat the action").waitFor();
+  assert.deepEqual(await manager.row("eva").getByRole("button").allTextContents(), ["Withdraw"]);
+
+  await admin.go("#/");
+  const card = admin.main.locator(".incident", { hasText: "A request waits for approval" });
+  await card.getByRole("link", { name: "Open Approvals" }).click();
+  await admin.row("eva").getByRole("button", { name: "Reject" }).waitFor();
+  await admin.submit("Approve", {}, admin.row("eva"));
+  await openObject(manager, "projects", "clinic");
+  await manager.tab("Data policy");
+  await manager.submit("Name the approvers", { Approvers: "" });
+}
+
+async function changeOwnPassword(user) {
+  await user.go("#/account");
+  user.expected = ["401"];
+  await user.submit("Set the password", { "Current password": PASSWORD, "New password": `${PASSWORD} again` });
+  await user.main.getByText("Log in with the new password.").waitFor();
+}
+
+async function manageProject(admin, browser) {
+  await shell("scpctl project create clinic");
+  await shell(`echo '${PASSWORD}' | scpctl user create eva --grant clinic=manager --password-file -`);
+  try {
+    await visit(browser, "manager", "got an approval, and changed her password", async (manager) => {
+      await requestApproval(manager, admin);
+      await changeOwnPassword(manager);
+    });
+  } finally {
+    await shell("scpctl user delete eva; scpctl project delete clinic");
+  }
 }
 
 async function setPolicy(admin) {
@@ -170,6 +232,7 @@ export const tasks = [
   { name: "set-domain-and-certificate", needs: ["deploy-zip"], run: setDomainAndCertificate },
   { name: "connect-directory", run: connectDirectory },
   { name: "edit-user", needs: ["add-people"], run: editUser },
+  { name: "manage-project", run: manageProject },
   { name: "set-data-policy", needs: ["add-people"], run: setPolicy },
   { name: "city-maintenance", run: planMaintenance },
 ];

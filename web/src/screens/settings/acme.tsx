@@ -6,9 +6,9 @@ import { editing, setting } from "../../forms/edit";
 import { action, advanced, projectField, textFileField } from "../../forms/model";
 import { authorityField, secretField, textField } from "../../forms/settings";
 import { t } from "../../i18n";
-import { ListPanel, Panel, removal } from "../../ui/Panel";
+import { ListPanel, Panel, removing } from "../../ui/Panel";
 import { Facts } from "../../ui/parts";
-import { APP_SETTINGS, type SettingsProps, saveSettings, settingsCall } from "./shared";
+import { APP_SETTINGS, type SettingsProps, settingsCall } from "./shared";
 
 function fields({ now }: SettingsProps) {
   const [account, dns] = [
@@ -44,6 +44,7 @@ const setUp = () =>
     title: t("Set up ACME"),
     manual: "operating/app-settings/acme",
     intro: t("By saving, you accept the CA's terms of service."),
+    page: true,
     read: "/v1/app-settings",
     fields: (now) => fields({ now }),
     command: APP_SETTINGS,
@@ -55,16 +56,13 @@ const assign = () =>
   action(t("Assign a name"), () => ({
     title: t("Assign a name"),
     manual: "operating/app-settings/assigned-names",
-    fields: { acme_name: { label: t("Host name") }, project: projectField() },
+    fields: { acme_name: { label: t("Host name"), apiName: "acme_names" }, project: projectField() },
     command: (it) => [APP_SETTINGS, option("--acme-name", `${it.acme_name}=${projectName(it.project)}`)],
-    run: (it) => saveSettings({ acme_names: { [it.acme_name]: it.project } }),
+    requests: (it) => settingsCall({ acme_names: { [it.acme_name]: it.project } }),
   }));
 
 export function AcmeSettings({ now }: SettingsProps) {
-  const loses = t("Certificates that depend on this setting are no longer renewed.");
-  const remove = removal("ACME", loses, [APP_SETTINGS, "--acme-directory="], () =>
-    saveSettings({ acme_directory: "" }),
-  );
+  const remove = removing("ACME", [APP_SETTINGS, "--acme-directory="], settingsCall({ acme_directory: "" }));
   return (
     <>
       <Panel
@@ -92,9 +90,7 @@ export function AcmeSettings({ now }: SettingsProps) {
             [t("Project"), ([, project]) => projectLabel(project)],
           ]}
           rowActions={([name]) => [
-            removal(name, loses, [APP_SETTINGS, `--acme-name=${name}=`], () =>
-              saveSettings({ acme_names: { [name]: "" } }),
-            ),
+            removing(name, [APP_SETTINGS, `--acme-name=${name}=`], settingsCall({ acme_names: { [name]: "" } })),
           ]}
         />
       )}

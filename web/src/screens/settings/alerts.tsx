@@ -1,5 +1,5 @@
 // Where the warnings of the city, or of a project, are sent.
-import { send, url } from "../../api/client";
+import { call, send, url } from "../../api/client";
 import { city } from "../../api/live";
 import type { Api } from "../../api/types";
 import { inProject, on, option } from "../../forms/command";
@@ -8,12 +8,12 @@ import { t } from "../../i18n";
 import { href } from "../../route";
 import { useStore } from "../../store";
 import { Said } from "../../ui/notices";
-import { ListPanel, removal, TestResult, useMatching } from "../../ui/Panel";
+import { ListPanel, removing, TestResult, useMatching } from "../../ui/Panel";
 import { Codes } from "../../ui/parts";
 import type { SettingsProps } from "./shared";
 
 type Alert = Api["AlertResource"];
-const addressOf = (text: string) => (text.includes(":") ? text.trim() : `mailto:${text.trim()}`);
+const addressOf = (text: string) => (text.includes(":") ? text : `mailto:${text}`);
 
 const add = (project?: string) =>
   action(t("Add an alert address"), () => ({
@@ -21,8 +21,8 @@ const add = (project?: string) =>
     manual: "operating/alerts",
     fields: { name: nameField(), address: { label: t("Mail address or webhook URL"), placeholder: "it@town.example" } },
     command: (it) => ["alert", "add", addressOf(it.address), option("--name", it.name), inProject(project)],
-    run: ({ name, address }) =>
-      send("POST", "/v1/alerts", { name, project, address: addressOf(address) } satisfies Api["AlertCreate"]),
+    requests: ({ name, address }) =>
+      call("POST", "/v1/alerts", { name, project, address: addressOf(address) } satisfies Api["AlertCreate"]),
   }));
 
 const rowActions = (alert: Alert) => [
@@ -34,9 +34,7 @@ const rowActions = (alert: Alert) => [
       return thenShow(<TestResult failure={failure} success={t("The message was accepted. Check that it arrives.")} />);
     },
   })),
-  removal(alert.name, t("This address receives no more warnings."), on("alert delete", alert), () =>
-    send("DELETE", `/v1/alerts/${alert.id}`),
-  ),
+  removing(alert.name, on("alert delete", alert), call("DELETE", `/v1/alerts/${alert.id}`)),
 ];
 
 /** The addresses of a project, or of the city. */

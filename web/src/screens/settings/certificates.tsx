@@ -1,6 +1,6 @@
 // The certificates of the applications' domain, of single host names and of the console.
 import { projectLabel } from "../../api/access";
-import { send } from "../../api/client";
+import { type Call, call, sendCall } from "../../api/client";
 import { useItems } from "../../api/hooks";
 import type { Api } from "../../api/types";
 import { inProject, on, option } from "../../forms/command";
@@ -9,10 +9,10 @@ import { base64, secretField } from "../../forms/settings";
 import { t } from "../../i18n";
 import type { Offered } from "../../ui/Actions";
 import { Said } from "../../ui/notices";
-import { ListPanel, removal } from "../../ui/Panel";
+import { ListPanel, removing } from "../../ui/Panel";
 import { Ago, Phase } from "../../ui/parts";
 import { AcmeSettings } from "./acme";
-import { APP_SETTINGS, type SettingsProps, saveSettings } from "./shared";
+import { APP_SETTINGS, type SettingsProps, settingsCall } from "./shared";
 
 type Now = Api["AppSettings"];
 type Source = Values<"source" | "chain" | "intermediate" | "key" | "password">;
@@ -47,14 +47,19 @@ async function filesOf(it: Source, { files }: Context): Promise<Api["Certificate
   return { encoded, password: it.password || undefined };
 }
 
+/** Files are read only at the submission, so only an order from ACME has a preview. */
+const sending = <V extends Source>(request: (values: V, files?: Api["CertificateFiles"]) => Call) => ({
+  preview: (values: V) => values.source === "acme" && request(values),
+  run: async (values: V, context: Context) => sendCall(request(values, await filesOf(values, context))),
+});
+
 const setWildcard = (now: Now) =>
   action(t("Set the wildcard certificate"), () => ({
     title: `${t("Certificate")}: *.${now.domain}`,
     manual: "operating/routes/certificates",
     fields: sourceFields(now.acme_dns_server),
     command: (it) => [APP_SETTINGS, it.source === "acme" && "--acme-wildcard", sourceOptions(it)],
-    run: async (it, context) =>
-      saveSettings(it.source === "acme" ? { acme_wildcard: true } : { wildcard: await filesOf(it, context) }),
+    ...sending((_values, files) => settingsCall(files ? { wildcard: files } : { acme_wildcard: true })),
   }));
 
 const setForHost = (now: Now) =>
@@ -67,12 +72,9 @@ const setForHost = (now: Now) =>
       ...sourceFields(now.acme_directory),
     },
     command: (it) => ["certificate", "set", it.name, sourceOptions(it), inProject(it.project)],
-    run: async ({ name, project, ...it }, context) =>
-      send("POST", "/v1/certificates", {
-        name,
-        project,
-        files: await filesOf(it, context),
-      } satisfies Api["CertificateCreate"]),
+    ...sending(({ name, project }: Source & Values<"name" | "project">, files) =>
+      call("POST", "/v1/certificates", { name, project, files } satisfies Api["CertificateCreate"]),
+    ),
   }));
 
 const setForConsole = (now: Now) =>
@@ -81,19 +83,16 @@ const setForConsole = (now: Now) =>
     manual: "operating/logins/the-consoles-certificate",
     fields: { host: { label: t("Host name"), placeholder: "cloud.town.example" }, ...sourceFields(now.acme_directory) },
     command: (it) => ["certificate", "console", it.host, sourceOptions(it)],
-    run: async ({ host, ...it }, context) =>
-      send("PUT", "/v1/console-certificate", {
-        host,
-        files: await filesOf(it, context),
-      } satisfies Api["ConsoleCertificateSet"]),
+    ...sending(({ host }: Source & Values<"host">, files) =>
+      call("PUT", "/v1/console-certificate", { host, files } satisfies Api["ConsoleCertificateSet"]),
+    ),
   }));
 
 type Row = Api["Certificate"] & { user: string; remove: Offered };
 
 function rowsOf(now: Now, all: Api["CertificateResource"][]): Row[] {
-  const loses = t("The city's own CA takes over, and browsers show a warning.");
   const host = `*.${now.domain}`;
-  const remove = removal(host, loses, [APP_SETTINGS, "--no-certificate"], () => saveSettings({ wildcard: {} }));
+  const remove = removing(host, [APP_SETTINGS, "--no-certificate"], settingsCall({ wildcard: {} }));
   const wildcard = { acme: false, issued: now.wildcard, ...now.acme_wildcard, host, user: t("Applications") };
   return [
     { ...wildcard, remove: (wildcard.acme || !!wildcard.issued) && remove },
@@ -101,10 +100,8 @@ function rowsOf(now: Now, all: Api["CertificateResource"][]): Row[] {
       ...it,
       user: projectLabel(it.project) || t("Console"),
       remove: it.project
-        ? removal(it.host, loses, on("certificate delete", it), () => send("DELETE", `/v1/certificates/${it.id}`))
-        : removal(it.host, loses, ["certificate", "console", "--remove"], () =>
-            send("DELETE", "/v1/console-certificate"),
-          ),
+        ? removing(it.host, on("certificate delete", it), call("DELETE", `/v1/certificates/${it.id}`))
+        : removing(it.host, ["certificate", "console", "--remove"], call("DELETE", "/v1/console-certificate")),
     })),
   ];
 }

@@ -1,9 +1,11 @@
 // LDAP directories and OpenID providers, and the roles of their groups.
+
 import { projectName, projects } from "../../api/access";
-import { send } from "../../api/client";
+import { call, send } from "../../api/client";
 import { useAll } from "../../api/hooks";
 import type { Api } from "../../api/types";
 import { option, splitList } from "../../forms/command";
+import { editing } from "../../forms/edit";
 import {
   action,
   advanced,
@@ -25,9 +27,15 @@ import { ListPanel, TestResult } from "../../ui/Panel";
 import { Codes } from "../../ui/parts";
 
 type Directory = Api["LoginDirectory"];
+type Settings = Api["DirectorySettings"];
 const directoryPath = (name: string) => `/v1/directories/${encodeURIComponent(name)}`;
 const isOpenId = (it: Values) => !!it.urls?.trim().startsWith("https://");
 const isLdap = (it: Values) => !isOpenId(it);
+
+const rolesIn = (rows: string) =>
+  readRows<"group" | "project" | "role" | "inCity">(rows).map(({ group, project, role, inCity }) =>
+    project ? { group, project, role } : { group, role: inCity },
+  );
 
 function rolesField(roles: Api["GroupRole"][]): Field {
   const names = projects().map((it) => projectName(it.id));
@@ -47,15 +55,16 @@ function rolesField(roles: Api["GroupRole"][]): Field {
   return {
     ...rowsField(t("Groups"), t("Add a group"), columns, rows),
     hint: t("Only members of these groups can log in to the console."),
+    parse: rolesIn,
   };
 }
 
 function fields(now?: Directory) {
   const ldap = (label: string, initial?: string) => advanced({ ...textField(label, initial), when: isLdap });
   return {
-    name: !now && nameField(),
     urls: {
       label: "URL",
+      parse: splitList,
       initial: now?.urls.join(", "),
       placeholder: "ldaps://dc.town.example",
       hint: t("Up to three LDAP servers, or the https:// issuer of an OpenID provider."),
@@ -80,42 +89,54 @@ function fields(now?: Directory) {
   };
 }
 
-const rolesIn = (rows: string) =>
-  readRows<"group" | "project" | "role" | "inCity">(rows).map((it) => ({
-    group: it.group,
-    project: it.project || undefined,
-    role: it.role || it.inCity,
-  }));
 const TEXTS = ["account", "console_url", "groups_claim", "base", "group_base", "user_filter"] as const;
 
-function edit(label: string, now?: Directory) {
-  const unmap = [...new Set(now?.roles.map((it) => it.group))];
-  return action(label, () => ({
-    title: now ? `${label}: ${now.name}` : label,
+const options = (settings: Settings) => [
+  settings.urls?.map((one) => option("--url", one)),
+  TEXTS.map((key) => settings[key] !== undefined && `--${key.replace("_", "-")}=${settings[key]}`),
+  option("--password-file", settings.secret && "password.txt"),
+  option("--ca", settings.ca && "ca.pem"),
+  settings.has_second_factor !== undefined && `--has-second-factor=${settings.has_second_factor}`,
+  settings.unmap?.map((group) => option("--unmap", group)),
+  settings.map?.map(({ group, project, role }) => option("--map", `${group}=${project ? `${project}:` : ""}${role}`)),
+];
+
+const newSettings = (values: Values): Settings => ({
+  ...Object.fromEntries([...TEXTS, "secret", "ca"].map((key) => [key, values[key] || undefined])),
+  urls: splitList(values.urls ?? ""),
+  has_second_factor: isOpenId(values) ? !!values.has_second_factor : undefined,
+  map: rolesIn(values.map ?? ""),
+});
+
+const connect = () =>
+  action(t("Connect a directory"), () => ({
+    title: t("Connect a directory"),
     verb: t("Test and save"),
     manual: "operating/directories",
-    fields: fields(now),
-    command: (it) => [
-      ["directory", now ? ["set", now.name] : ["add", it.name], splitList(it.urls).map((one) => option("--url", one))],
-      TEXTS.map((key) => option(`--${key.replace("_", "-")}`, it[key])),
-      [option("--password-file", it.secret && "password.txt"), option("--ca", it.ca && "ca.pem")],
-      isOpenId(it) && `--has-second-factor=${!!it.has_second_factor}`,
-      unmap.map((group) => option("--unmap", group)),
-      rolesIn(it.map).map(({ group, project, role }) =>
-        option("--map", `${group}=${project ? `${project}:` : ""}${role}`),
-      ),
-    ],
-    run: ({ name, ...it }) =>
-      send(now ? "PATCH" : "PUT", directoryPath(now?.name ?? name), {
-        ...it,
-        urls: splitList(it.urls),
-        secret: it.secret || undefined,
-        has_second_factor: !!it.has_second_factor,
-        map: rolesIn(it.map),
-        unmap,
-      } satisfies Api["DirectorySettings"]),
+    fields: { name: nameField(), ...fields() },
+    command: (it) => ["directory", "add", it.name, options(newSettings(it))],
+    requests: (it) => call("PUT", directoryPath(it.name), newSettings(it)),
   }));
-}
+
+/** The API adds roles, so a changed list first removes the present ones. */
+const replacingRoles = (changed: Settings, now: Directory): Settings => ({
+  ...changed,
+  unmap: changed.map && [...new Set(now.roles.map((it) => it.group))],
+});
+
+const edit = ({ name }: Directory) =>
+  editing<Directory, Settings>(t("Edit"), {
+    title: `${t("Edit")}: ${name}`,
+    verb: t("Test and save"),
+    manual: "operating/directories",
+    page: true,
+    read: directoryPath(name),
+    fields,
+    command: (changed, now) => ["directory", "set", name, options(replacingRoles(changed, now))],
+    // An LDAP directory that becomes an OpenID provider has no stored URL of the console.
+    requests: (changed, now, { console_url }) =>
+      call("PATCH", directoryPath(name), { console_url: changed.urls && console_url, ...replacingRoles(changed, now) }),
+  });
 
 const rowActions = (it: Directory) => [
   action(t("Test the connection"), () => ({
@@ -142,13 +163,12 @@ const rowActions = (it: Directory) => [
       );
     },
   })),
-  edit(t("Edit"), it),
+  edit(it),
   destructive(t("Remove"), () => ({
     title: `${t("Remove")}: ${it.name}`,
-    loses: () => t("Its users are disabled, and lose their sessions and API tokens."),
     confirm: () => it.name,
     command: () => ["directory", "remove", it.name],
-    run: () => send("DELETE", directoryPath(it.name)),
+    requests: () => call("DELETE", directoryPath(it.name)),
   })),
 ];
 
@@ -156,7 +176,7 @@ export const DirectorySettings = () => (
   <ListPanel
     title={t("Directory")}
     about={t("People log in with their accounts in Active Directory, LDAP or an OpenID provider.")}
-    actions={[edit(t("Connect a directory"))]}
+    actions={[connect()]}
     from={useAll<Directory>("/v1/directories")}
     columns={[
       [t("Name"), (it) => it.name],

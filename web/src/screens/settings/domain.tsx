@@ -1,20 +1,18 @@
 // The applications' domain, and where the router listens.
 
 import type { Api } from "../../api/types";
-import { splitList } from "../../forms/command";
 import { editing, setting } from "../../forms/edit";
-import { action, advanced, numberField } from "../../forms/model";
-import { textField } from "../../forms/settings";
+import { advanced, numberField } from "../../forms/model";
+import { listField, textField } from "../../forms/settings";
 import { t } from "../../i18n";
 import { ListPanel, Panel } from "../../ui/Panel";
 import { Facts } from "../../ui/parts";
-import { APP_SETTINGS, type SettingsProps, saveSettings, settingsCall } from "./shared";
+import { APP_SETTINGS, type SettingsProps, settingsCall } from "./shared";
 
 const setDomain = () =>
   editing<Api["AppSettings"], Api["AppSettingsChange"]>(t("Set the domain"), {
     title: t("Set the domain"),
     manual: "operating/app-settings/domain-and-dns",
-    intro: t("A new domain changes the address of every application, and needs a new wildcard certificate."),
     read: "/v1/app-settings",
     fields: (now) => ({
       domain: setting("--domain=%", { label: t("Domain"), initial: now.domain, placeholder: "apps.town.example" }),
@@ -33,25 +31,28 @@ const setDomain = () =>
     requests: settingsCall,
   });
 
-const setProxies = ({ now }: SettingsProps) =>
-  action(t("Set the reverse proxies"), () => ({
+const setProxies = () =>
+  editing<Api["AppSettings"], Api["AppSettingsChange"]>(t("Set the reverse proxies"), {
     title: t("Set the reverse proxies"),
-    verb: t("Save"),
     manual: "operating/routes/behind-a-proxy",
-    fields: {
-      trusted_proxies: textField(
-        t("Addresses"),
-        now.trusted_proxies?.join(", "),
-        t("The router trusts the client addresses that these proxies report."),
+    read: "/v1/app-settings",
+    fields: (now) => ({
+      trusted_proxies: setting(
+        "--trusted-proxy=%",
+        listField(
+          t("Addresses"),
+          now.trusted_proxies,
+          t("The router trusts the client addresses that these proxies report."),
+        ),
       ),
-    },
-    command: (it) => [APP_SETTINGS, `--trusted-proxy=${splitList(it.trusted_proxies)}`],
-    run: (it) => saveSettings({ trusted_proxies: splitList(it.trusted_proxies) }),
-  }));
+    }),
+    command: APP_SETTINGS,
+    requests: settingsCall,
+  });
 
 export const DomainSettings = ({ now }: SettingsProps) => (
   <>
-    <Panel title={t("Domain")} actions={[setDomain(), setProxies({ now })]}>
+    <Panel title={t("Domain")} actions={[setDomain(), setProxies()]}>
       <Facts
         of={[
           [t("Domain"), <code>{now.domain}</code>],

@@ -1,6 +1,6 @@
 // Failover, updates, logins, overcommitment, and the maintenance and shutdown of the whole city.
 import { may } from "../../api/access";
-import { call, send } from "../../api/client";
+import { call } from "../../api/client";
 import { useGet } from "../../api/hooks";
 import { city } from "../../api/live";
 import type { Api } from "../../api/types";
@@ -49,6 +49,10 @@ const change = () =>
       ),
       time_zone: setting("--time-zone=%", textField(t("Time zone"), now.time_zone)),
       locale: setting("--locale=%", textField(t("Language"), now.locale)),
+      restricts_hosts: setting(
+        "--restrict-hosts=%",
+        switchField(t("Only administrators and operators add host names"), now.restricts_hosts),
+      ),
       requires_second_factor:
         may.administer() &&
         setting("--require-second-factor=%", switchField(t("Require two-factor login"), now.requires_second_factor)),
@@ -72,15 +76,23 @@ const maintenance = (now: Now) =>
         requests: (it) => save({ maintenance_s: fromUnit(HOURS, it.hours) }),
       }));
 
+const updateNow = () =>
+  action(t("Install security updates now"), () => ({
+    title: t("Install security updates now"),
+    manual: "operating/updates/security-updates",
+    command: () => ["app", "runtime", "update"],
+    requests: () => save({ updates_now: true }),
+  }));
+
 const shutDown = () =>
   destructive(t("Shut down the city"), () => ({
     title: t("Shut down the city"),
     manual: "operating/shutdown",
-    loses: () => t("All services stop, and all servers power off. The console cannot switch them on again."),
+    warning: () => t("The console cannot switch the servers on again."),
     confirm: () => city.get()?.status.city ?? false,
     command: () => ["shutdown"],
-    async run() {
-      const { nodes } = await send<Api["Shutdown"]>("POST", "/v1/shutdown", {});
+    requests: () => call("POST", "/v1/shutdown", {}),
+    done({ nodes }: Api["Shutdown"]) {
       const failure = nodes.flatMap((it) => (it.error ? `${it.node.name}: ${it.error}` : [])).join("; ");
       return thenShow(<TestResult failure={failure} success={t("All servers are shutting down.")} />);
     },
@@ -98,7 +110,7 @@ function Overcommitment({ now }: { now: Api["Overcommit"] }) {
       disk_percent: setting("--disk=%", percent(t("Disk"), now.disk_percent)),
     }),
     command: ["overcommit", "set"],
-    requests: (changed, now) => call("PUT", "/v1/overcommit", { ...now, ...changed }),
+    requests: (changed) => call("PUT", "/v1/overcommit", changed),
   });
   return (
     <Panel title={t("Overcommitment")} actions={[may.administer() && edit]}>
@@ -139,7 +151,7 @@ export function GeneralSettings() {
     <>
       <Loaded from={useGet<Now>("/v1/settings")}>
         {(now) => (
-          <Panel title={t("City")} actions={[change(), maintenance(now), shutDown()]}>
+          <Panel title={t("City")} actions={[change(), maintenance(now), updateNow(), shutDown()]}>
             <Facts
               of={[
                 !!now.maintenance_until && [t("Maintenance until"), <Time time={now.maintenance_until} />],
@@ -150,6 +162,7 @@ export function GeneralSettings() {
                 [t("Hour of security updates (UTC)"), now.update_window_h ? `${now.update_hour}:00` : t("Disabled")],
                 [t("Time zone"), now.time_zone ?? "UTC"],
                 !!now.locale && [t("Language"), now.locale],
+                [t("Only administrators and operators add host names"), yesOrNo(now.restricts_hosts)],
                 [t("Require two-factor login"), yesOrNo(now.requires_second_factor)],
               ]}
             />

@@ -1,15 +1,17 @@
 // The mail relay, and the mail that waits for it.
+
 import { useGet } from "../../api/hooks";
 import type { Api } from "../../api/types";
 import { option } from "../../forms/command";
-import { action, advanced, section, selectField, type Values } from "../../forms/model";
+import { editing } from "../../forms/edit";
+import { action, advanced, destructive, section, selectField, type Values } from "../../forms/model";
 import { authorityField, secretField, switchField, textField, yesOrNo } from "../../forms/settings";
 import { t } from "../../i18n";
 import { bytes } from "../../i18n/format";
 import { Said } from "../../ui/notices";
-import { ListPanel, Panel, removal } from "../../ui/Panel";
+import { ListPanel, Panel, removing } from "../../ui/Panel";
 import { Ago, Facts } from "../../ui/parts";
-import { APP_SETTINGS, type SettingsProps, saveSettings } from "./shared";
+import { APP_SETTINGS, type SettingsProps, settingsCall } from "./shared";
 
 type Now = Api["AppSettings"];
 type Relay = Values<"server" | "security" | "user">;
@@ -26,14 +28,17 @@ function readRelay(address: string | null | undefined): Relay {
   };
 }
 
-function relayUrl({ server, security, user }: Relay, password = ""): string {
-  const login = user && `${encodeURIComponent(user)}:${encodeURIComponent(password)}@`;
-  return `${security === "tls" ? "smtps" : "smtp"}://${login}${server.trim()}${security === "starttls" ? "?tls=required" : ""}`;
+function relayUrl({ server, security, user }: Partial<Relay>, password = ""): string {
+  const login = user ? `${encodeURIComponent(user)}:${encodeURIComponent(password)}@` : "";
+  return `${security === "tls" ? "smtps" : "smtp"}://${login}${server}${security === "starttls" ? "?tls=required" : ""}`;
 }
 
 function relayFields(now: Now) {
   const { server, security, user } = readRelay(now.mail_relay);
   const when = (it: Values) => it.security !== "none";
+  const hasLogin = (it: Values) => when(it) && !!it.user;
+  // The API does not return the password, which is a part of the URL, so another URL needs it again.
+  const isStored = (it: Values) => relayUrl(it) === relayUrl({ server, security, user });
   const choices = [
     { value: "starttls", text: "STARTTLS" },
     { value: "tls", text: "TLS" },
@@ -49,41 +54,54 @@ function relayFields(now: Now) {
       },
       security: selectField(t("Encryption"), choices, security),
       user: { ...textField(t("User name"), user), when },
-      password: { ...secretField(t("Password"), user && t("Empty: unchanged.")), when: (it) => when(it) && !!it.user },
+      password: { ...secretField(t("Password"), t("Empty: unchanged.")), when: (it) => hasLogin(it) && isStored(it) },
+      needed_password: {
+        ...secretField(t("Password")),
+        optional: undefined,
+        when: (it) => hasLogin(it) && !isStored(it),
+      },
       mail_ca: advanced({ ...authorityField(), when }),
     }),
     ...section(t("Sender"), {
       mail_sender: { label: t("Mail address"), initial: now.mail_sender ?? "", placeholder: "noreply@town.example" },
-      rewrite: switchField(t("Use this address in the From header of all mail"), now.mail_rewrite_from),
+      mail_rewrite_from: switchField(t("Use this address in the From header of all mail"), now.mail_rewrite_from),
     }),
   };
 }
 
-const setRelay = (now: Now) =>
-  action(t("Set the mail relay"), () => ({
+type RelayValues = Relay &
+  Values<"password" | "needed_password"> &
+  Pick<Api["AppSettingsChange"], "mail_ca" | "mail_sender" | "mail_rewrite_from">;
+
+const changesUrl = (changed: Partial<RelayValues>) =>
+  ["server", "security", "user", "password", "needed_password"].some((key) => key in changed);
+
+const setRelay = () =>
+  editing<Now, RelayValues>(t("Set the mail relay"), {
     title: t("Set the mail relay"),
-    verb: t("Save"),
     manual: "operating/mail",
-    fields: relayFields(now),
-    command: (it) => [
-      APP_SETTINGS,
-      option("--mail-relay", it.user ? "-" : relayUrl(it)),
-      option("--mail-sender", it.mail_sender),
-      `--mail-rewrite-from=${!!it.rewrite}`,
-      option("--mail-ca", it.mail_ca && "ca.pem"),
-    ],
-    async run(it) {
-      // The API does not return the password, which is a part of the URL.
-      const isSame = !it.password && relayUrl(it) === relayUrl(readRelay(now.mail_relay));
-      if (!isSame && it.user && !it.password) throw new Error(t("A new server or user needs the password."));
-      return saveSettings({
-        mail_relay: isSame ? undefined : relayUrl(it, it.password),
-        mail_sender: it.mail_sender,
-        mail_rewrite_from: !!it.rewrite,
-        mail_ca: it.mail_ca || undefined,
-      });
+    page: true,
+    read: "/v1/app-settings",
+    fields: relayFields,
+    command(changed, now) {
+      const relay = { ...readRelay(now.mail_relay), ...changed };
+      const hasLogin = relay.user && relay.security !== "none";
+      return [
+        APP_SETTINGS,
+        changesUrl(changed) && option("--mail-relay", hasLogin ? "-" : relayUrl({ ...relay, user: "" })),
+        option("--mail-sender", changed.mail_sender),
+        "mail_rewrite_from" in changed && `--mail-rewrite-from=${changed.mail_rewrite_from}`,
+        option("--mail-ca", changed.mail_ca && "ca.pem"),
+      ];
     },
-  }));
+    requests: (changed, _now, all) =>
+      settingsCall({
+        mail_relay: changesUrl(changed) ? relayUrl(all, all.password ?? all.needed_password) : undefined,
+        mail_sender: changed.mail_sender,
+        mail_rewrite_from: changed.mail_rewrite_from,
+        mail_ca: changed.mail_ca,
+      }),
+  });
 
 const setOauth = (now: Now) =>
   action(t("Set up OAuth"), () => ({
@@ -106,7 +124,14 @@ const setOauth = (now: Now) =>
       "--mail-oauth-secret-file=secret.txt",
       option("--mail-oauth-scope", it.scope),
     ],
-    run: (it) => saveSettings({ mail_oauth: { ...it, scope: it.scope || undefined } }),
+    requests: (it) => settingsCall({ mail_oauth: { ...it, scope: it.scope || undefined } }),
+  }));
+
+const removeOauth = () =>
+  destructive(t("Stop using OAuth"), () => ({
+    title: t("Stop using OAuth"),
+    command: () => [APP_SETTINGS, "--mail-oauth-url="],
+    requests: () => settingsCall({ mail_oauth: { token_url: "", client_id: "", client_secret: "" } }),
   }));
 
 function Queue() {
@@ -134,15 +159,13 @@ function Queue() {
 
 export function MailSettings({ now }: SettingsProps) {
   const { server, security, user } = readRelay(now.mail_relay);
-  const remove = removal(server, t("Applications can no longer send mail."), [APP_SETTINGS, "--mail-relay="], () =>
-    saveSettings({ mail_relay: "" }),
-  );
+  const remove = removing(server, [APP_SETTINGS, "--mail-relay="], settingsCall({ mail_relay: "" }));
   return (
     <>
       <Panel
         title={t("Mail relay")}
         about={t("It delivers alerts and the mail of applications. To check it, send a test message under Alerts.")}
-        actions={[setRelay(now), !!server && setOauth(now), !!server && remove]}
+        actions={[setRelay(), !!server && setOauth(now), !!now.mail_oauth_client && removeOauth(), !!server && remove]}
       >
         <Facts
           of={[

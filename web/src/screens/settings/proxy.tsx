@@ -1,62 +1,56 @@
 // The outbound proxy, its test, and the package mirrors.
 import { send } from "../../api/client";
 import type { Api } from "../../api/types";
-import { option, splitList } from "../../forms/command";
+import { option } from "../../forms/command";
 import { editing, setting } from "../../forms/edit";
-import { action, advanced, thenShow, type Values } from "../../forms/model";
-import { authorityField, secretField, textField, yesOrNo } from "../../forms/settings";
+import { action, advanced, destructive, thenShow, type Values } from "../../forms/model";
+import { authorityField, listField, secretField, textField, yesOrNo } from "../../forms/settings";
 import { t } from "../../i18n";
 import { Said } from "../../ui/notices";
-import { Panel, removal } from "../../ui/Panel";
+import { Panel } from "../../ui/Panel";
 import { Facts } from "../../ui/parts";
 import { Table } from "../../ui/Table";
-import { APP_SETTINGS, type SettingsProps, saveSettings, settingsCall } from "./shared";
+import { APP_SETTINGS, type SettingsProps, settingsCall } from "./shared";
 
-const setProxy = (proxy: Api["AppSettings"]["outbound_proxy"]) =>
-  action(t("Set the proxy"), () => ({
+type ProxyValues = Values<"url" | "user" | "password" | "ca"> & Record<"exceptions" | "build_domains", string[]>;
+
+const setProxy = () =>
+  editing<Api["AppSettings"], ProxyValues>(t("Set the proxy"), {
     title: t("Set the proxy"),
-    verb: t("Save"),
     manual: "operating/outbound-proxy",
-    fields: {
-      address: {
-        label: t("Server and port"),
-        initial: proxy?.url,
-        placeholder: "proxy.town.example:3128",
-        apiName: "outbound_proxy.url",
+    read: "/v1/app-settings",
+    fields: ({ outbound_proxy: proxy }) => ({
+      url: { label: t("Server and port"), initial: proxy?.url, placeholder: "proxy.town.example:3128" },
+      user: {
+        ...textField(
+          t("User name"),
+          "",
+          proxy?.has_login ? `${t("Empty: unchanged.")} ${t("A new server or user needs the password.")}` : undefined,
+        ),
+        apiName: "login",
       },
-      user: textField(
-        t("User name"),
-        "",
-        proxy?.has_login ? `${t("Empty: unchanged.")} ${t("A new server or user needs the password.")}` : undefined,
-      ),
       password: { ...secretField(t("Password")), optional: undefined, when: (it) => !!it.user },
-      exceptions: {
-        ...textField(t("Reached directly"), proxy?.exceptions.join(", ")),
-        placeholder: "town.example, 10.0.0.0/8",
-        apiName: "outbound_proxy.exceptions",
-      },
-      ca: advanced({ ...authorityField(), apiName: "outbound_proxy.ca" }),
-      builds: advanced(textField(t("Further domains for builds"), proxy?.build_domains.join(", "))),
-    },
-    command: (it) => [
-      "proxy",
-      "set",
-      it.address,
-      !!it.user && [option("--user", it.user), "--password-file=password.txt"],
-      `--except=${splitList(it.exceptions)}`,
-      `--build-domains=${splitList(it.builds)}`,
-      option("--ca", it.ca && "ca.pem"),
+      exceptions: { ...listField(t("Reached directly"), proxy?.exceptions), placeholder: "town.example, 10.0.0.0/8" },
+      ca: advanced(authorityField()),
+      build_domains: advanced(listField(t("Further domains for builds"), proxy?.build_domains)),
+    }),
+    command: (changed, now) => [
+      ["proxy", "set", changed.url ?? now.outbound_proxy?.url],
+      !!changed.user && [option("--user", changed.user), "--password-file=password.txt"],
+      changed.exceptions && `--except=${changed.exceptions}`,
+      changed.build_domains && `--build-domains=${changed.build_domains}`,
+      option("--ca", changed.ca && "ca.pem"),
     ],
-    run: (it) =>
-      saveSettings({
-        outbound_proxy: {
-          url: it.address,
-          login: it.user ? `${it.user}:${it.password}` : undefined,
-          ca: it.ca || undefined,
-          exceptions: splitList(it.exceptions),
-          build_domains: splitList(it.builds),
-        },
-      }),
+    requests: ({ user, password, ...changed }) =>
+      settingsCall({ outbound_proxy: { ...changed, login: user ? `${user}:${password}` : undefined } }),
+  });
+
+const removeProxy = () =>
+  destructive(t("Remove"), () => ({
+    title: `${t("Remove")}: ${t("Proxy")}`,
+    warning: () => t("Backups, certificates and builds fail if the servers have no other way to the internet."),
+    command: () => ["proxy", "remove"],
+    requests: () => settingsCall({ outbound_proxy: { url: "" } }),
   }));
 
 const test = () =>
@@ -109,18 +103,12 @@ const setMirrors = () =>
 
 export function ProxySettings({ now }: SettingsProps) {
   const proxy = now.outbound_proxy;
-  const remove = removal(
-    t("Proxy"),
-    t("Backups, certificates and builds fail if the servers have no other way to the internet."),
-    ["proxy", "remove"],
-    () => saveSettings({ outbound_proxy: { url: "" } }),
-  );
   return (
     <>
       <Panel
         title={t("Proxy")}
         about={t("For networks that reach the internet only through an HTTP proxy.")}
-        actions={[setProxy(proxy), test(), !!proxy && remove]}
+        actions={[setProxy(), test(), !!proxy && removeProxy()]}
       >
         <Facts
           of={[

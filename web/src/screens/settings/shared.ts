@@ -1,5 +1,5 @@
 // What the tabs of the settings share.
-import { call, send } from "../../api/client";
+import { call } from "../../api/client";
 import type { Api } from "../../api/types";
 
 export interface SettingsProps {
@@ -8,4 +8,3 @@ export interface SettingsProps {
 
 export const APP_SETTINGS = ["app", "settings", "set"];
 export const settingsCall = (body: Api["AppSettingsChange"]) => call("PATCH", "/v1/app-settings", body);
-export const saveSettings = (body: Api["AppSettingsChange"]) => send("PATCH", "/v1/app-settings", body);

@@ -34,7 +34,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a duplicate server (one with another node's identity) is still reported after its last contact.
 /// It may be restarting repeatedly, or have been switched off.
-const TOLD_FOR: Duration = Duration::from_secs(3600);
+const REPORTED_FOR: Duration = Duration::from_secs(3600);
 
 /// Whether a node with this identity listens at this address.
 pub type Listens = Arc<dyn Fn(NodeId, SocketAddr) -> BoxFuture<'static, bool> + Send + Sync>;
@@ -105,8 +105,8 @@ impl SecondServers {
             return None;
         }
 
-        let known = self.known().insert(node, (SecondServer { first, second }, Instant::now()));
-        if known.is_none() {
+        let previous = self.known().insert(node, (SecondServer { first, second }, Instant::now()));
+        if previous.is_none() {
             tracing::warn!(%node, %first, %second, "two servers have one identity; the second takes no part");
         }
 
@@ -116,7 +116,7 @@ impl SecondServers {
     /// Lists the duplicate servers, each with the node that it claims to be.
     pub fn list(&self) -> Vec<(NodeId, SecondServer)> {
         let mut known = self.known();
-        known.retain(|_, (_, at)| at.elapsed() < TOLD_FOR);
+        known.retain(|_, (_, at)| at.elapsed() < REPORTED_FOR);
         known.iter().map(|(node, (second, _))| (*node, *second)).collect()
     }
 }

@@ -45,12 +45,13 @@ pub(super) struct Wrapping {
 
 impl Wrapping {
     async fn seal_secrets(&mut self, state: &State) -> Result<()> {
-        let is_known = |(index, at): (u64, Instant)| index == state.index || at.elapsed() < SEARCH_INTERVAL;
         let Some(custody) = self.proposer.custody.as_ref() else { return Ok(()) };
         if !state.seals_secrets() {
             return Ok(());
         }
-        if self.searched.is_some_and(is_known) {
+        if let Some((index, searched_at)) = self.searched
+            && (index == state.index || searched_at.elapsed() < SEARCH_INTERVAL)
+        {
             return Ok(());
         }
 
@@ -89,12 +90,12 @@ impl Service for Wrapping {
         let kinds = [Kind::BackupSchedule, Kind::Database, Kind::Volume];
         let resources = kinds.into_iter().flat_map(|kind| state.resources_of(kind));
         let changes: Vec<ChangeResource> =
-            resources.filter_map(|resource| change(&state, &self.keys, resource)).collect();
+            resources.filter_map(|resource| plan_change(&state, &self.keys, resource)).collect();
 
         let mut refused = None;
         for change in changes {
-            let answer =
-                self.proposer.command(Actor::Leader(me), Command::ChangeResource(Box::new(change))).await?;
+            let command = Command::ChangeResource(Box::new(change));
+            let answer = self.proposer.command(Actor::Leader(me), command).await?;
             match answer.result {
                 Ok(()) | Err(Rejection::StalePlan { .. } | Rejection::NotFound { .. }) => {}
                 Err(rejection) => refused = Some(rejection),
@@ -112,7 +113,7 @@ impl Service for Wrapping {
 
 /// Builds the change that encrypts a resource's plain-text secret, or releases a flattened volume's image.
 /// Returns `None` if nothing needs to change, or this node lacks the project's key.
-fn change(state: &State, keys: &Keyring, resource: &Resource) -> Option<ChangeResource> {
+fn plan_change(state: &State, keys: &Keyring, resource: &Resource) -> Option<ChangeResource> {
     let name = KeyName { project: resource.project?, resource: resource.id };
     let spec = match &resource.spec {
         Spec::BackupSchedule(schedule) if schedule.wrapped_key.is_none() => {
@@ -139,6 +140,7 @@ fn with_wrapped_secret(
     name: KeyName,
     database: &Database,
 ) -> Option<Database> {
+    // The plain secret is replaced with zeros.
     let wrap = |name: KeyName, secret: Digest| {
         let wrapped = WrappedSecret::new(&keys.wrap(name, &secret.0).ok()?)?;
         Some((Encryption::Wrapped(wrapped), Digest([0; 32])))

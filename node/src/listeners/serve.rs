@@ -39,7 +39,7 @@ pub struct Certificate {
 impl Certificate {
     /// Builds the certificate from the node's identity alone. It suits all clients except browsers.
     pub fn new(identity: &Identity) -> Result<Self> {
-        let node = certified(identity.chain(), identity.key.to_tls())?;
+        let node = certified_key(identity.chain(), identity.key.to_tls())?;
         let node = Arc::new(ArcSwap::from_pointee(node));
         Ok(Self {
             node,
@@ -69,25 +69,21 @@ impl Certificate {
         }
 
         // Errors are not expected here: the same parser accepted the certificate before it was stored.
-        let key = secrets::open(
-            &state,
-            &self.keyring,
-            scp_model::encryption::secret::key_of(None),
-            issued.key.as_bytes(),
-        )
-        .ok()?;
-        let key = Arc::new(scp_router::load_certificate(&issued.chain, str::from_utf8(&key).ok()?).ok()?);
+        let city_key = scp_model::encryption::secret::key_of(None);
+        let key_bytes = secrets::open(&state, &self.keyring, city_key, issued.key.as_bytes()).ok()?;
+        let key_pem = str::from_utf8(&key_bytes).ok()?;
+        let key = Arc::new(scp_router::load_certificate(&issued.chain, key_pem).ok()?);
         self.console.store(Some(Arc::new((issued.chain.clone(), key.clone()))));
         Some(key)
     }
 
     pub fn replace(&self, identity: &Identity) -> Result<()> {
-        self.node.store(Arc::new(certified(identity.chain(), identity.key.to_tls())?));
+        self.node.store(Arc::new(certified_key(identity.chain(), identity.key.to_tls())?));
         Ok(())
     }
 
     pub fn replace_https(&self, identity: &HttpsIdentity) -> Result<()> {
-        self.https.store(Some(Arc::new(certified(identity.chain(), identity.to_tls())?)));
+        self.https.store(Some(Arc::new(certified_key(identity.chain(), identity.to_tls())?)));
         Ok(())
     }
 }
@@ -98,7 +94,7 @@ impl fmt::Debug for Certificate {
     }
 }
 
-fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey> {
+fn certified_key(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey> {
     let key =
         rustls::crypto::ring::sign::any_supported_type(&key).context("the node key is unusable for TLS")?;
     Ok(CertifiedKey::new(chain, key))

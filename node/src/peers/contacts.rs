@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use scp_backend::{Contact, Standing};
+use scp_backend::{Contact, ServiceHealth, Standing};
 use scp_keys::Custody;
 use scp_mesh::MeshError;
 use scp_model::{NodeId, ResourceId, Timestamp, op::Failing};
@@ -34,7 +34,7 @@ const ASK_TIMEOUT: Duration = Duration::from_millis(1_000);
 const ASK_AGAIN_TIMEOUT: Duration = Duration::from_millis(200);
 const ASKED_RECENTLY: Duration = Duration::from_secs(10);
 /// How long the nodes' responses are cached for all callers.
-const GOOD_FOR: Duration = Duration::from_millis(200);
+const CACHE_LIFETIME: Duration = Duration::from_millis(200);
 /// Maximum number of nodes to probe. Each probe costs a message, and nobody reads a longer list.
 const ASKED_MAX: usize = 100;
 
@@ -98,15 +98,7 @@ impl Contacts {
             undelivered: self.undelivered.borrow().clone(),
             cut_links: self.cut_links.borrow().clone(),
             starts_guests: crate::workloads::reboot::guests_begin_by_themselves().is_some(),
-            failing_services: self
-                .services
-                .health()
-                .into_iter()
-                .filter(|service| {
-                    service.keeps_failing()
-                        || (service.name == scp_backend::audit::CHECK_SERVICE && service.error.is_some())
-                })
-                .collect(),
+            failing_services: self.failing_services(),
             keys: self
                 .custody
                 .as_ref()
@@ -115,10 +107,20 @@ impl Contacts {
         }
     }
 
+    /// The services that keep failing. The audit check counts from its first failure.
+    fn failing_services(&self) -> Vec<ServiceHealth> {
+        let mut services = self.services.health();
+        services.retain(|service| {
+            let is_audit_check = service.name == scp_backend::audit::CHECK_SERVICE;
+            service.keeps_failing() || (is_audit_check && service.error.is_some())
+        });
+        services
+    }
+
     /// Queries this node and the others, voters first.
     pub async fn ask_all(&self) -> BTreeMap<NodeId, Contact> {
         let mut known = self.known.lock().await;
-        if known.asked_at.is_none_or(|at| at.elapsed() >= GOOD_FOR) {
+        if known.asked_at.is_none_or(|at| at.elapsed() >= CACHE_LIFETIME) {
             self.renew(&mut known).await;
             known.asked_at = Some(Instant::now());
         }
@@ -148,15 +150,20 @@ impl Contacts {
         let live = self.live.all();
         known.answered_at.retain(|node, _| state.nodes.contains_key(node));
 
-        let contact = |(node, answer): (NodeId, Option<Contact>)| {
-            if let Some(answers) = answer {
+        let mut contacts = BTreeMap::new();
+        for (node, answer) in answers {
+            if let Some(contact) = answer {
                 known.answered_at.insert(node, now);
-                return (node, answers);
+                contacts.insert(node, contact);
+                continue;
             }
-            let heard = live.get(&node).map(|said| Timestamp(now.0.saturating_sub(said.heard_ms_ago)));
-            (node, Contact::Silent(known.answered_at.get(&node).copied().max(heard)))
-        };
-        known.contacts = Arc::new(answers.into_iter().map(contact).collect());
+
+            let gossiped_at =
+                live.get(&node).map(|facts| Timestamp(now.0.saturating_sub(facts.heard_ms_ago)));
+            let answered_at = known.answered_at.get(&node).copied();
+            contacts.insert(node, Contact::Silent(answered_at.max(gossiped_at)));
+        }
+        known.contacts = Arc::new(contacts);
     }
 
     /// Returns `None` if the node did not respond.

@@ -78,7 +78,8 @@ fn files_mib_max(state: &State, node: NodeId) -> u64 {
         return 0;
     }
     let held = state.compute.images.values().filter(|image| image.holders().any(|holder| holder == node));
-    (held.map(|image| image.content.size_bytes).sum::<u64>() * COPIES) >> 20
+    let held_bytes: u64 = held.map(|image| image.content.size_bytes).sum();
+    (held_bytes * COPIES) >> 20
 }
 
 /// The service that measures the stored files whenever the state lists others for this server.

@@ -71,7 +71,7 @@ impl Facts {
     pub async fn run(mut self, stop: CancellationToken) {
         let Some(gossip) = self.start(&stop).await else { return };
         let mut ticks = tokio::time::interval(INTERVAL);
-        let begun = Instant::now();
+        let started_at = Instant::now();
 
         let view = gossip.view();
         let mut published = BTreeSet::new();
@@ -80,7 +80,7 @@ impl Facts {
                 () = stop.cancelled() => break,
                 _ = ticks.tick() => {
                     let measured = self.measure.measure().await;
-                    self.publish(&gossip, measured, begun.elapsed().as_secs(), &mut published);
+                    self.publish(&gossip, measured, started_at.elapsed().as_secs(), &mut published);
                     self.live.hear(&view.borrow().clone());
                 }
             }
@@ -127,21 +127,22 @@ impl Facts {
             problems.push(ServerProblem::FrequentElections { count });
         }
 
+        // Round the values down, so that small fluctuations cause no gossip traffic.
+        let memory_mib_free = memory_mib_free / 64 * 64;
+        let disk_mib_free = disk_mib_free.map(|mib| mib - mib % disk_step_mib(mib));
         let gauges = [
             (live::UPTIME, uptime_s.to_string()),
             (live::LOAD, load_percent.to_string()),
-            // Round the values down, so that small fluctuations cause no gossip traffic.
-            (live::MEMORY, (memory_mib_free / 64 * 64).to_string()),
-            (
-                live::DISK,
-                disk_mib_free.map(|mib| (mib - mib % disk_step_mib(mib)).to_string()).unwrap_or_default(),
-            ),
+            (live::MEMORY, memory_mib_free.to_string()),
+            (live::DISK, disk_mib_free.map(|mib| mib.to_string()).unwrap_or_default()),
             (live::DISKS, live::encode_free_space(&disks_mib_free)),
             (live::CLOCK, (self.proposer.clock.ahead_ms() / 1000).to_string()),
         ];
 
         let mut outcomes = vec![gossip.set_fact(live::SOFTWARE, SOFTWARE)];
-        outcomes.extend(old_heads.map(|count| gossip.set_fact(live::OLD_HEADS, count.to_string())));
+        if let Some(count) = old_heads {
+            outcomes.push(gossip.set_fact(live::OLD_HEADS, count.to_string()));
+        }
 
         for (key, value) in gauges.into_iter().chain(live::encode_problems(problems)) {
             if !value.is_empty() || published.contains(key) {

@@ -46,7 +46,7 @@ pub struct Finder {
     pub mesh: Mesh,
     pub proposer: Proposer,
     /// Addresses that were entered manually.
-    told: Mutex<BTreeMap<NodeId, SocketAddr>>,
+    manual: Mutex<BTreeMap<NodeId, SocketAddr>>,
 }
 
 /// The service that runs a [`Finder`].
@@ -54,7 +54,7 @@ pub struct PeerAddresses {
     finder: Arc<Finder>,
     own: IpAddr,
     /// When this server last had its own address.
-    here_at: Instant,
+    had_address_at: Instant,
     /// How many addresses were tried for each missing member.
     turns: BTreeMap<NodeId, usize>,
 }
@@ -68,8 +68,8 @@ impl Service for PeerAddresses {
 
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         if is_here(self.own) {
-            self.here_at = Instant::now();
-        } else if self.here_at.elapsed() >= WITHOUT_ADDRESS_MAX {
+            self.had_address_at = Instant::now();
+        } else if self.had_address_at.elapsed() >= WITHOUT_ADDRESS_MAX {
             // End the process. The next start uses the server's new address.
             panic!("this server has no longer the address {}", self.own);
         }
@@ -85,12 +85,12 @@ impl Service for PeerAddresses {
 
 impl Finder {
     pub fn new(mesh: Mesh, proposer: Proposer) -> Self {
-        Self { mesh, proposer, told: Mutex::default() }
+        Self { mesh, proposer, manual: Mutex::default() }
     }
 
     /// Sets a member's address, as given by an administrator.
     pub fn set_address(&self, node: NodeId, address: SocketAddr) {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner).insert(node, address);
+        self.manual.lock().unwrap_or_else(PoisonError::into_inner).insert(node, address);
         self.mesh.set_address(node, Some(address));
     }
 
@@ -101,7 +101,7 @@ impl Finder {
 
     /// Creates the service. `own` is the address at which this server listens.
     pub fn service(self: Arc<Self>, own: IpAddr) -> PeerAddresses {
-        PeerAddresses { finder: self, own, here_at: Instant::now(), turns: BTreeMap::new() }
+        PeerAddresses { finder: self, own, had_address_at: Instant::now(), turns: BTreeMap::new() }
     }
 
     async fn find_missing(&self, turns: &mut BTreeMap<NodeId, usize>) {
@@ -117,13 +117,13 @@ impl Finder {
         }
 
         let heard = self.query_addresses(&connected).await;
-        join_all(missing.into_iter().map(|node| self.places(node, &heard))).await.into_iter().for_each(
-            |(node, places)| {
-                let turn = turns.entry(node).or_default();
-                self.mesh.set_address(node, Some(places[*turn % places.len()]));
-                *turn += 1;
-            },
-        );
+        let lookups = missing.into_iter().map(|node| self.find_candidates(node, &heard));
+        for (node, candidates) in join_all(lookups).await {
+            // Each round tries the next candidate.
+            let turn = turns.entry(node).or_default();
+            self.mesh.set_address(node, Some(candidates[*turn % candidates.len()]));
+            *turn += 1;
+        }
     }
 
     /// Asks the reachable nodes at which addresses they are connected to the others.
@@ -135,24 +135,30 @@ impl Finder {
     }
 
     /// Returns the candidate addresses of a node, most likely first. The list is never empty.
-    async fn places(&self, node: &Node, heard: &[(NodeId, SocketAddr)]) -> (NodeId, Vec<SocketAddr>) {
+    async fn find_candidates(
+        &self,
+        node: &Node,
+        heard: &[(NodeId, SocketAddr)],
+    ) -> (NodeId, Vec<SocketAddr>) {
         let known = node.profile.mesh_address;
-        let told = self.told.lock().unwrap_or_else(PoisonError::into_inner).get(&node.id).copied();
+        let manual = self.manual.lock().unwrap_or_else(PoisonError::into_inner).get(&node.id).copied();
         let heard = heard.iter().filter(|(id, _)| *id == node.id).map(|(_, address)| *address);
-        let mut places = vec![known];
-        places.extend(told);
-        places.extend(heard);
+        let mut candidates = vec![known];
+        if let Some(address) = manual {
+            candidates.push(address);
+        }
+        candidates.extend(heard);
 
         let name = node.profile.name.to_string();
         let port = known.port();
         let looked_up = tokio::task::spawn_blocking(move || (name.as_str(), port).to_socket_addrs());
-        if let Ok(Ok(Ok(found))) = timeout(ASK_TIMEOUT, looked_up).await {
-            places.extend(found.filter(|address| !address.ip().is_loopback()));
+        if let Ok(Ok(Ok(resolved))) = timeout(ASK_TIMEOUT, looked_up).await {
+            candidates.extend(resolved.filter(|address| !address.ip().is_loopback()));
         }
 
         let mut seen = BTreeSet::new();
-        places.retain(|place| seen.insert(*place));
-        (node.id, places)
+        candidates.retain(|address| seen.insert(*address));
+        (node.id, candidates)
     }
 }
 

@@ -52,12 +52,12 @@ pub fn disks_told(free: &BTreeMap<DiskId, u64>) -> String {
     encode_free_space(free)
 }
 
-fn disks_in(text: &str) -> BTreeMap<u32, u64> {
-    let one = |word: &str| {
+fn decode_free_space(text: &str) -> BTreeMap<u32, u64> {
+    let parse_entry = |word: &str| {
         let (disk, mib) = word.split_once(':')?;
         Some((u32::from_str_radix(disk, 16).ok()?, mib.parse().ok()?))
     };
-    text.split(',').filter_map(one).collect()
+    text.split(',').filter_map(parse_entry).collect()
 }
 
 /// Encodes problems as the keys and values of gossip facts. If not all fit, the most urgent take precedence.
@@ -65,9 +65,8 @@ pub fn encode_problems(mut problems: Vec<ServerProblem>) -> [(&'static str, Stri
     problems.sort();
     let mut facts = PROBLEMS.map(|key| (key, String::new()));
     for line in problems.iter().flat_map(serde_json::to_string) {
-        if let Some((_, value)) =
-            facts.iter_mut().find(|(_, value)| value.len() + line.len() < FACT_VALUE_BYTES_MAX)
-        {
+        let with_room = facts.iter_mut().find(|(_, value)| value.len() + line.len() < FACT_VALUE_BYTES_MAX);
+        if let Some((_, value)) = with_room {
             value.extend([&line, "\n"]);
         }
     }
@@ -108,7 +107,7 @@ impl LiveNodes {
                 load_percent: number(facts, LOAD),
                 memory_mib_free: number(facts, MEMORY),
                 disk_mib_free: number(facts, DISK),
-                disks_mib_free: facts.get(DISKS).map(|text| disks_in(text)).unwrap_or_default(),
+                disks_mib_free: facts.get(DISKS).map(|text| decode_free_space(text)).unwrap_or_default(),
                 clock_ahead_s: facts.get(CLOCK).and_then(|seconds| seconds.parse().ok()),
                 old_heads: number(facts, OLD_HEADS).unwrap_or(0),
                 problems: decode_problems(facts),
@@ -159,7 +158,10 @@ mod tests {
 
         let free = (0..40).map(|number| (DiskId::from_u128(number), 1000 + u64::from(number as u32)));
         let told = encode_free_space(&free.collect());
-        assert!(told.len() <= FACT_VALUE_BYTES_MAX && disks_in(&told).get(&3) == Some(&960), "{told}");
+        assert!(
+            told.len() <= FACT_VALUE_BYTES_MAX && decode_free_space(&told).get(&3) == Some(&960),
+            "{told}"
+        );
 
         live.hear(&View::default());
         assert!(live.all().is_empty(), "who left is forgotten");

@@ -94,7 +94,7 @@ pub struct ServerChecks {
 struct Checks {
     /// When the leader last checked.
     looked_at: Option<Instant>,
-    of: BTreeMap<NodeId, Check>,
+    by_node: BTreeMap<NodeId, Check>,
     /// When nodes announced that their servers restart.
     announced: BTreeMap<NodeId, Timestamp>,
 }
@@ -103,7 +103,7 @@ struct Checks {
 struct Check {
     asked_at: Instant,
     /// When the server last responded; initially, when the first probe was sent.
-    there_at: Instant,
+    responded_at: Instant,
 }
 
 impl ServerChecks {
@@ -130,7 +130,7 @@ impl ServerChecks {
     ) -> BTreeSet<NodeId> {
         let now = Instant::now();
         let silent: BTreeMap<NodeId, u64> = silences.iter().copied().collect();
-        let in_question = |node: &&Node| match node.liveness {
+        let needs_check = |node: &&Node| match node.liveness {
             Liveness::Up => silent.get(&node.id).is_some_and(|silence| *silence >= SILENCE_MS_MIN),
             Liveness::Down { since, .. } => time.since_ms(since) < GRACE_MS,
         };
@@ -140,19 +140,16 @@ impl ServerChecks {
         let has_run_steadily = checks.looked_at.is_some_and(|at| now - at < PAUSE_MAX);
         checks.looked_at = Some(now);
 
-        let before = std::mem::take(&mut checks.of);
-        for node in state.nodes.values().filter(in_question) {
+        let before = std::mem::take(&mut checks.by_node);
+        for node in state.nodes.values().filter(needs_check) {
             let known = if has_run_steadily { before.get(&node.id) } else { None };
             let is_due = known.is_none_or(|check| now - check.asked_at >= INTERVAL);
-            let there_at = known.map_or(now, |check| check.there_at);
-            let asked_at = match known {
-                Some(check) if !is_due => check.asked_at,
-                Some(_) | None => now,
-            };
-            checks.of.insert(node.id, Check { asked_at, there_at });
+            let mut check = known.copied().unwrap_or(Check { asked_at: now, responded_at: now });
             if is_due {
+                check.asked_at = now;
                 self.start_check(node.id, address_of(node));
             }
+            checks.by_node.insert(node.id, check);
         }
 
         checks.announced.retain(|node, announced| {
@@ -164,7 +161,7 @@ impl ServerChecks {
             gone_at.since_ms(*announced) < GONE_WITHIN_MS
         });
 
-        let responsive = checks.of.iter().filter(|(_, check)| now - check.there_at < GONE_AFTER);
+        let responsive = checks.by_node.iter().filter(|(_, check)| now - check.responded_at < GONE_AFTER);
         responsive.map(|(node, _)| *node).chain(checks.announced.keys().copied()).collect()
     }
 
@@ -174,9 +171,9 @@ impl ServerChecks {
         tokio::spawn(async move {
             if answer.await
                 && let Ok(mut checks) = checks.lock()
-                && let Some(check) = checks.of.get_mut(&node)
+                && let Some(check) = checks.by_node.get_mut(&node)
             {
-                check.there_at = Instant::now();
+                check.responded_at = Instant::now();
             }
         });
     }

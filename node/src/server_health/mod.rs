@@ -86,15 +86,16 @@ impl ServerMonitor {
 #[async_trait]
 impl Measure for ServerMonitor {
     async fn measure(&mut self) -> Measured {
-        let system = self.data_dir.clone();
-        let added = self.data_dir.join("disks");
-        let system = move || {
-            rustix::fs::statvfs(system).map_or(0, |stats| stats.f_bavail.saturating_mul(stats.f_frsize) >> 20)
+        let data_dir = self.data_dir.clone();
+        let disks_dir = self.data_dir.join("disks");
+        let system_mib_free = move || {
+            rustix::fs::statvfs(data_dir)
+                .map_or(0, |stats| stats.f_bavail.saturating_mul(stats.f_frsize) >> 20)
         };
         let volumes = self.server.engines.volumes.clone();
         let (disk_mib_free, disks_mib_free, old_heads) = tokio::join!(
-            self.system_space.run(SPACE_TIMEOUT, system),
-            self.added_space.run(SPACE_TIMEOUT, move || free_mib(&added)),
+            self.system_space.run(SPACE_TIMEOUT, system_mib_free),
+            self.added_space.run(SPACE_TIMEOUT, move || free_mib(&disks_dir)),
             self.old_heads.run(SPACE_TIMEOUT, move || volumes.map_or(0, |volumes| volumes.old_heads().len())),
         );
 

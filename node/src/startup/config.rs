@@ -189,6 +189,14 @@ impl Config {
             None => default_address()?,
         };
 
+        let flag_names = Names { name: flags.name, zone: flags.zone, country: flags.country };
+        let file_names = Names { name: file.name, zone: file.zone, country: file.country };
+        let network_driver = flags.network_driver.or(file.network_driver).unwrap_or(NetworkDriver::Kernel);
+        let ovs_options = OvsOptions {
+            mirror: flags.ovs_mirror.or(file.ovs_mirror),
+            sflow: flags.ovs_sflow.or(file.ovs_sflow),
+        };
+
         let port = |flag: Option<u16>, file: Option<u16>, default| flag.or(file).unwrap_or(default);
         Ok(Self {
             file: flags.config,
@@ -198,19 +206,9 @@ impl Config {
             mesh_address: (listen, port(flags.mesh_port, file.mesh_port, MESH_PORT)).into(),
             api_address: (listen, port(flags.api_port, file.api_port, API_PORT)).into(),
             socket: flags.socket.or(file.socket).unwrap_or_else(|| SOCKET_PATH.into()),
-            names: Names { name: flags.name, zone: flags.zone, country: flags.country }.or(Names {
-                name: file.name,
-                zone: file.zone,
-                country: file.country,
-            }),
+            names: flag_names.or(file_names),
             accelerator: flags.accelerator.or(file.accelerator).unwrap_or(Accelerator::Auto),
-            ovs: ovs(
-                flags.network_driver.or(file.network_driver).unwrap_or(NetworkDriver::Kernel),
-                OvsOptions {
-                    mirror: flags.ovs_mirror.or(file.ovs_mirror),
-                    sflow: flags.ovs_sflow.or(file.ovs_sflow),
-                },
-            )?,
+            ovs: check_ovs_options(network_driver, ovs_options)?,
             libvirt_uri: flags.libvirt_uri.or(file.libvirt_uri).unwrap_or_else(|| "qemu:///system".into()),
             reserved_memory_mib: flags.reserved_memory_mib.or(file.reserved_memory_mib),
             log_json: flags.log_json || file.log_json.unwrap_or(false),
@@ -220,7 +218,8 @@ impl Config {
     }
 }
 
-fn ovs(driver: NetworkDriver, options: OvsOptions) -> Result<Option<OvsOptions>> {
+/// Returns the options if they are valid and the driver is Open vSwitch.
+fn check_ovs_options(driver: NetworkDriver, options: OvsOptions) -> Result<Option<OvsOptions>> {
     if let Some(name) = options.mirror.as_ref().filter(|name| !scp_network::is_interface(name)) {
         bail!("--ovs-mirror {name:?} is not the name of an interface; see this server's: ip link");
     }
@@ -251,14 +250,14 @@ pub fn default_zone() -> Name {
 
 /// Destinations for looking up the default route. They are reserved for documentation, and never real hosts:
 /// TEST-NET-1 (RFC 5737) and its IPv6 counterpart (RFC 3849).
-const TOWARDS: [IpAddr; 2] =
+const ROUTE_DESTINATIONS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
 /// Returns the source address of the default route: IPv4, or IPv6 if there is no IPv4 route. Without either, returns the server's
 /// only address. An error may just mean that the DHCP lease is late; systemd then restarts `scpd`, which tries again.
 fn default_address() -> Result<IpAddr> {
-    let found = TOWARDS.into_iter().find_map(|to| address_towards(to).ok());
-    found.or_else(scp_network::only_address).context(
+    let routed = ROUTE_DESTINATIONS.into_iter().find_map(|to| address_towards(to).ok());
+    routed.or_else(scp_network::only_address).context(
         "cannot choose this server's address: it has no default route, and not exactly one interface with one IPv4 address. \
          Add --listen ADDRESS to SCPD_FLAGS in /etc/default/scpd. To list the addresses: ip -brief address",
     )
@@ -268,6 +267,7 @@ fn default_address() -> Result<IpAddr> {
 fn address_towards(to: IpAddr) -> std::io::Result<IpAddr> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;
+    // Any port selects the route; 9 is the discard service.
     socket.connect((to, 9))?;
     match socket.local_addr()?.ip() {
         address if address.is_unspecified() => Err(std::io::ErrorKind::AddrNotAvailable.into()),

@@ -109,7 +109,7 @@ impl Core {
     /// Starts Raft and all loops. When this returns, the node participates, but may still be catching up.
     pub async fn start(raft: scp_raft::Config, ports: CorePorts) -> Result<Self> {
         let raft = start_raft(raft, &ports).await?;
-        if let Err(second) = alone(&ports).await {
+        if let Err(second) = check_identity_is_unique(&ports).await {
             raft.shutdown().await;
             return Err(second.into());
         }
@@ -211,19 +211,17 @@ impl Core {
 
         let (tracked, contact) = watch::channel(Default::default());
         self.spawn(crate::consensus::outage::track(raft.clone(), self.fresh.clone(), tracked, stop.clone()));
-        self.spawn(
-            Leader {
-                proposer: proposer.clone(),
-                power: self.power.clone(),
-                observer,
-                contact,
-                server_checks,
-            }
-            .run(stop.clone()),
-        );
+        let leader = Leader {
+            proposer: proposer.clone(),
+            power: self.power.clone(),
+            observer,
+            contact,
+            server_checks,
+        };
+        self.spawn(leader.run(stop.clone()));
         self.start_service(TrashRelief { proposer: proposer.clone(), live: self.live.clone() });
         self.spawn(membership::keep(proposer.clone(), stop.clone()));
-        self.spawn(end_with_agreement(raft.clone(), stop.clone()));
+        self.spawn(exit_if_raft_panics(raft.clone(), stop.clone()));
 
         let watched =
             second_server::watch(ports.transport.clone(), proposer.published.clone(), ports.address);
@@ -302,7 +300,7 @@ async fn until_stopped(task: impl Future<Output = ()>, stop: CancellationToken) 
 
 /// Ends the process if Raft panics, so that it is restarted. Otherwise the node would reject everything and
 /// still count as up.
-async fn end_with_agreement(raft: Raft, stop: CancellationToken) {
+async fn exit_if_raft_panics(raft: Raft, stop: CancellationToken) {
     let mut status = raft.status();
     let watched = async {
         if status.wait_for(|status| status.role == Role::Panicked).await.is_err() {
@@ -317,7 +315,7 @@ async fn end_with_agreement(raft: Raft, stop: CancellationToken) {
 }
 
 /// Checks that this is the only server with its identity, before it does anything under that identity.
-async fn alone(ports: &CorePorts) -> Result<(), SecondServer> {
+async fn check_identity_is_unique(ports: &CorePorts) -> Result<(), SecondServer> {
     let state = ports.published.state();
     // Give the mesh the other nodes' addresses, because the task that normally does so has not started yet.
     for node in state.nodes.values() {

@@ -152,7 +152,7 @@ impl Daemon {
                 if let Err(error) = init_city::complete(&dir, &member.proposer).await {
                     tracing::error!(error = format!("{error:#}"), "the founding was not completed");
                 }
-                if let Err(error) = noted(&dir, &member).await {
+                if let Err(error) = note_log_owner(&dir, &member).await {
                     tracing::error!(error = format!("{error:#}"), "it was not noted whose log is here");
                 }
             });
@@ -229,7 +229,7 @@ impl Daemon {
 
     /// Fails unless this server can become a member.
     pub(crate) async fn ready_for_a_city(&self, names: &Names) -> Result<MutexGuard<'_, ()>, LifeError> {
-        let guard = self.alone().await?;
+        let guard = self.lock_without_city().await?;
         if self.is_erased.load(Ordering::Relaxed) {
             return Err(anyhow::anyhow!("this server was erased. First: systemctl restart scpd").into());
         }
@@ -240,8 +240,8 @@ impl Daemon {
         }
     }
 
-    /// Fails while this server belongs to a city.
-    async fn alone(&self) -> Result<MutexGuard<'_, ()>, LifeError> {
+    /// Takes the lock for membership changes. Fails while this server belongs to a city.
+    async fn lock_without_city(&self) -> Result<MutexGuard<'_, ()>, LifeError> {
         let guard = self.change.lock().await;
         match self.member() {
             None if self.is_recovering.load(Ordering::Relaxed) => {
@@ -258,13 +258,13 @@ impl Daemon {
 
     /// The disks of this server, also before it is in a city.
     pub async fn devices(&self) -> Result<Vec<Device>, LifeError> {
-        let found = disks::devices(self.server.engines.volumes.as_ref()).await;
-        found.map_err(|why| LifeError::Invalid { field: "disk", why })
+        let devices = disks::devices(self.server.engines.volumes.as_ref()).await;
+        devices.map_err(|why| LifeError::Invalid { field: "disk", why })
     }
 
     /// Implements `scpctl init`.
     pub async fn init(&self, city: NewCity, names: Names) -> Result<Arc<RunningNode>, LifeError> {
-        let _alone = self.ready_for_a_city(&names).await?;
+        let _change_guard = self.ready_for_a_city(&names).await?;
         let profile = self.server.profile(&self.config, names.or(self.config.names.clone()))?;
         let NewCity { name, country, password_hash } = city;
         let founding = Founding { name, country, profile, password_hash };
@@ -273,21 +273,21 @@ impl Daemon {
         let identity = init_city::prepare(&self.config.data_dir, &self.directory, &*self.clock, founding)?;
         let member = self.start_member(identity, Vec::new()).await?;
         init_city::complete(&self.config.data_dir, &member.proposer).await?;
-        noted(&self.config.data_dir, &member).await?;
+        note_log_owner(&self.config.data_dir, &member).await?;
         Ok(member)
     }
 
     /// Requires encryption for the city that this server is about to create: new data is refused until the
     /// city has a recovery code.
     pub(crate) async fn require_encryption(&self) -> Result<(), LifeError> {
-        let _alone = self.alone().await?;
+        let _change_guard = self.lock_without_city().await?;
         self.directory.require_encryption().map_err(|error| LifeError::Failed(error.into()))
     }
 
     /// Implements `scpctl init --from-backup`: restores a city's replicated state on this server. Data that
     /// was on the old servers' disks, such as volumes, is not part of that state.
     pub async fn begin_again(&self, backup: State, names: Names) -> Result<Arc<RunningNode>, LifeError> {
-        let _alone = self.ready_for_a_city(&names).await?;
+        let _change_guard = self.ready_for_a_city(&names).await?;
         let profile = self.server.profile(&self.config, names.or(self.config.names.clone()))?;
         let data_dir = &self.config.data_dir;
         let raft_dir = self.raft_dir();
@@ -305,7 +305,7 @@ impl Daemon {
 
         let member = self.start_member(identity, Vec::new()).await?;
         recovery::leads(&member).await?;
-        noted(data_dir, &member).await?;
+        note_log_owner(data_dir, &member).await?;
         init_city::audit_rebuild(&member.proposer).await?;
         Ok(member)
     }
@@ -318,8 +318,8 @@ impl Daemon {
         token: scp_mesh::JoinToken,
         names: Names,
     ) -> Result<(Arc<RunningNode>, Joined), LifeError> {
-        let _alone = match self.ready_for_a_city(&names).await {
-            Ok(alone) => alone,
+        let _change_guard = match self.ready_for_a_city(&names).await {
+            Ok(guard) => guard,
             Err(error) => return self.joined_before(&token).await.ok_or(error),
         };
 
@@ -338,7 +338,7 @@ impl Daemon {
 
         let peers = joined.reply.peers.iter().map(|peer| (peer.node, peer.address)).collect();
         let member = self.start_member(joined.identity, peers).await?;
-        caught_up(&member, joined.reply.admitted_at).await?;
+        wait_until_caught_up(&member, joined.reply.admitted_at).await?;
         log_owner::note(&self.config.data_dir, joined.reply.city)?;
 
         let JoinReply { city_name: city, authority, .. } = joined.reply;
@@ -364,8 +364,8 @@ impl Daemon {
         tokio::time::timeout(CATCH_UP_TIMEOUT, is_here).await.ok()??;
 
         let state = member.proposer.published.state();
-        let (by, _) = state.join_tokens.get(&token.id)?.used?;
-        if by != me {
+        let (used_by, _) = state.join_tokens.get(&token.id)?.used?;
+        if used_by != me {
             return None;
         }
 
@@ -399,7 +399,7 @@ impl Daemon {
     /// Implements `scpctl leave --erase`: removes the server's identity and tenants' data after it has left
     /// its city. See [`crate::identity::erase`].
     pub(crate) async fn erase(&self) -> Result<(), LifeError> {
-        let _alone = self.alone().await?;
+        let _change_guard = self.lock_without_city().await?;
         if self.raft_dir().exists() && !self.is_erased.load(Ordering::Relaxed) {
             log_owner::released(&self.raft_dir()).await?;
         }
@@ -409,10 +409,15 @@ impl Daemon {
         let apps = self.server.engines.apps.clone();
         let encrypted = self.server.images.encrypted_files();
         let erase = move || -> Result<()> {
-            apps.map_or(Ok(()), |apps| apps.remove_unpacked())?;
+            if let Some(apps) = apps {
+                apps.remove_unpacked()?;
+            }
             crate::identity::erase::erase(&data_dir)?;
             // This unmounts the disks whose files have just been removed.
-            Ok(encrypted.map_or(Ok(()), |files| files.open())?)
+            if let Some(files) = encrypted {
+                files.open()?;
+            }
+            Ok(())
         };
         Ok(tokio::task::spawn_blocking(erase).await.map_err(anyhow::Error::from)??)
     }
@@ -460,7 +465,7 @@ impl Daemon {
 }
 
 /// Records which city the local Raft log belongs to, as soon as the state names the city.
-async fn noted(data_dir: &Path, member: &RunningNode) -> Result<()> {
+async fn note_log_owner(data_dir: &Path, member: &RunningNode) -> Result<()> {
     let mut applied = member.proposer.published.applied();
     loop {
         if let Some(city) = &member.proposer.published.state().city {
@@ -473,7 +478,7 @@ async fn noted(data_dir: &Path, member: &RunningNode) -> Result<()> {
 }
 
 /// Waits until this node has the state that admitted it, and Raft knows the node.
-async fn caught_up(member: &RunningNode, admitted_at: u64) -> Result<()> {
+async fn wait_until_caught_up(member: &RunningNode, admitted_at: u64) -> Result<()> {
     let wait = async {
         let mut applied = member.proposer.published.applied();
         while *applied.borrow_and_update() < admitted_at {

@@ -145,7 +145,7 @@ impl RunningNode {
             http_client: Some(scp_host::outbound::http_client),
             jobs: start_jobs(&start, &core, &backups).await,
             restores: Some(Arc::new(crate::backups::reader::NodeRestores(backups.clone()))),
-            ..directories(&start)
+            ..directory_options(&start)
         };
 
         let api = with_console(Api::new(cluster.clone(), options), &start.config);
@@ -208,9 +208,13 @@ fn follow_state(published: &Published, server: &Server) {
 /// requested.
 fn open_audit(data_dir: &Path) -> Option<Arc<Archive>> {
     let dir = data_dir.join("audit");
-    let opened = Archive::open(dir.clone());
-    let failed = |error| tracing::error!(dir = %dir.display(), %error, "the audit log cannot be opened");
-    opened.map_err(failed).ok().map(Arc::new)
+    match Archive::open(dir.clone()) {
+        Ok(archive) => Some(Arc::new(archive)),
+        Err(error) => {
+            tracing::error!(dir = %dir.display(), %error, "the audit log cannot be opened");
+            None
+        }
+    }
 }
 
 async fn start_core(
@@ -228,15 +232,17 @@ async fn start_core(
         scp_mesh::Ports { service: service.clone(), clock: clock.clone(), members: members.subscribe() };
     let mesh_config = MeshConfig { listen: start.config.mesh_address };
     let mesh = Mesh::start(mesh_config, start.identity.clone(), mesh_ports).await?;
-    start.peers.iter().for_each(|(peer, address)| mesh.set_address(*peer, Some(*address)));
+    for (peer, address) in &start.peers {
+        mesh.set_address(*peer, Some(*address));
+    }
 
-    let addresses = mesh.clone();
     let mut engines = start.server.engines.clone();
     let (driver, removals) = firmware::before_removals(engines.driver);
     let keyring = start.server.custody.keyring();
     engines.driver =
         Arc::new(crate::identity::secrets::OpensSecrets { driver, keyring, published: published.clone() });
 
+    let addresses = mesh.clone();
     let ports = CorePorts {
         transport: Arc::new(mesh.clone()) as Arc<dyn Transport>,
         service,
@@ -284,7 +290,7 @@ async fn start_core(
         Err(error) => {
             mesh.shutdown().await;
             if let Some(StartError::Forgotten(_)) = error.downcast_ref() {
-                bail!(log_owner::log_is_gone(data_dir, &dir, &name(&start.config)));
+                bail!(log_owner::log_is_gone(data_dir, &dir, &likely_name(&start.config)));
             }
             Err(error)
         }
@@ -292,7 +298,7 @@ async fn start_core(
 }
 
 /// The name that the city most likely uses for this server.
-fn name(config: &Config) -> String {
+fn likely_name(config: &Config) -> String {
     if let Some(name) = &config.names.name {
         return name.to_string();
     }
@@ -479,7 +485,7 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
     }
 }
 
-fn directories(start: &Start) -> Options {
+fn directory_options(start: &Start) -> Options {
     let data_dir = &start.config.data_dir;
     Options {
         system_disk: start.server.images.disk().clone(),

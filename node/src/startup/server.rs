@@ -66,12 +66,14 @@ impl Server {
         let images = open_images(config, chunks.clone(), custody.keyring()).await;
         let images = Arc::new(images.context("cannot open the image store")?);
 
-        let (networks, connections, why) = match config.accelerator {
+        let (networks, connections, network_error) = match config.accelerator {
             Accelerator::None => (None, unconnected(), None),
             Accelerator::Auto | Accelerator::Kvm | Accelerator::Tcg => open_networks(config).await,
         };
 
-        let open = |accelerator| open(config, &images, accelerator, &connections, custody.keyring(), clock);
+        let open = |accelerator| {
+            open_hypervisor(config, &images, accelerator, &connections, custody.keyring(), clock)
+        };
         let (hypervisor, compute) = match config.accelerator {
             Accelerator::None => switched_off(),
             Accelerator::Auto => open(None).await,
@@ -79,7 +81,7 @@ impl Server {
             Accelerator::Tcg => open(Some(probe::Accelerator::Tcg)).await,
         };
 
-        let compute = match (&networks, why) {
+        let compute = match (&networks, network_error) {
             (Some(networks), _) => networks.compute(compute),
             (None, Some(reason)) => hypervisor::settled(Compute::None { reason }),
             (None, None) => compute,
@@ -98,11 +100,11 @@ impl Server {
 
         let capacity =
             probe::resources(&config.data_dir).context("cannot determine this server's capacity")?;
-        let volumes = volumes(config, &images, custody.keyring())?;
-        let databases = databases(config, custody.keyring())?;
+        let volumes = open_volumes(config, &images, custody.keyring())?;
+        let databases = open_databases(config, custody.keyring())?;
 
         let mut driver = Drivers::new(images.clone(), hypervisor.clone());
-        let apps = apps(config, &images, volumes.clone(), networks.clone())?;
+        let apps = open_apps(config, &images, volumes.clone(), networks.clone())?;
         if let Some(apps) = apps.clone()
             && let Some(databases) = databases.clone()
         {
@@ -182,7 +184,7 @@ pub(crate) fn reserved_disk_mib(capacity_mib: u64) -> u64 {
 }
 
 /// Opens the driver for volume replicas, and for the heads of volumes whose VMs run here.
-fn volumes(config: &Config, images: &Images, keys: Keyring) -> Result<Option<Arc<Volumes>>> {
+fn open_volumes(config: &Config, images: &Images, keys: Keyring) -> Result<Option<Arc<Volumes>>> {
     if config.accelerator == Accelerator::None {
         return Ok(None);
     }
@@ -202,7 +204,7 @@ fn volumes(config: &Config, images: &Images, keys: Keyring) -> Result<Option<Arc
 }
 
 /// Opens the driver for database members and their proxy.
-fn databases(config: &Config, keys: Keyring) -> Result<Option<Arc<Databases>>> {
+fn open_databases(config: &Config, keys: Keyring) -> Result<Option<Arc<Databases>>> {
     if config.accelerator == Accelerator::None {
         return Ok(None);
     }
@@ -221,7 +223,7 @@ fn databases(config: &Config, keys: Keyring) -> Result<Option<Arc<Databases>>> {
 }
 
 /// Opens the drivers for application instances, the router and shares.
-fn apps(
+fn open_apps(
     config: &Config,
     images: &Arc<Images>,
     volumes: Option<Arc<Volumes>>,
@@ -241,7 +243,7 @@ fn volumes_run_dir(config: &Config) -> PathBuf {
     config.socket.parent().unwrap_or(&config.data_dir).join("volumes")
 }
 
-type Opened = (Arc<dyn scp_vm::Hypervisor>, watch::Receiver<Compute>);
+type OpenedHypervisor = (Arc<dyn scp_vm::Hypervisor>, watch::Receiver<Compute>);
 
 fn unconnected() -> Arc<dyn Connections> {
     Arc::new(Unconnected)
@@ -254,9 +256,8 @@ async fn open_networks(config: &Config) -> OpenedNetworks {
     let run_dir = config.socket.parent().unwrap_or(&config.data_dir).join("network");
     let own_address = config.mesh_address.ip();
     let dir = config.data_dir.join("network");
-    match TenantNetworks::open(scp_network::Config { dir, run_dir, own_address, ovs: config.ovs.clone() })
-        .await
-    {
+    let network_config = scp_network::Config { dir, run_dir, own_address, ovs: config.ovs.clone() };
+    match TenantNetworks::open(network_config).await {
         Ok(networks) => {
             let networks = Arc::new(networks);
             (Some(networks.clone()), networks, None)
@@ -265,20 +266,20 @@ async fn open_networks(config: &Config) -> OpenedNetworks {
     }
 }
 
-fn switched_off() -> Opened {
+fn switched_off() -> OpenedHypervisor {
     let compute = Compute::Off;
     let reason = compute.why_not().unwrap_or_default().into();
     (Arc::new(hypervisor::Absent { reason }), hypervisor::settled(compute))
 }
 
-async fn open(
+async fn open_hypervisor(
     config: &Config,
     images: &Images,
     accelerator: Option<probe::Accelerator>,
     connections: &Arc<dyn Connections>,
     keys: Keyring,
     clock: Arc<dyn Clock>,
-) -> Opened {
+) -> OpenedHypervisor {
     hypervisor::open(HypervisorConfig {
         uri: config.libvirt_uri.clone(),
         dir: config.data_dir.join("compute"),

@@ -75,10 +75,8 @@ impl Services {
         let mut due = stop.run_until_cancelled(service.wait_until_ready().boxed()).await;
         while due.is_some() {
             let round = timeout(S::DEADLINE, service.reconcile().boxed());
-            let outcome = match S::FINISHES_ROUND {
-                true => Some(round.await),
-                false => stop.run_until_cancelled(round).await,
-            };
+            let outcome =
+                if S::FINISHES_ROUND { Some(round.await) } else { stop.run_until_cancelled(round).await };
 
             let Some(outcome) = outcome else { return };
             let outcome =
@@ -125,12 +123,12 @@ impl Services {
     /// All services that were started, by name.
     pub fn health(&self) -> Vec<ServiceHealth> {
         let records = self.records();
-        let all = records.iter().map(|(name, record)| ServiceHealth {
+        let services = records.iter().map(|(name, record)| ServiceHealth {
             name: (*name).to_owned(),
             failing_for_s: record.failing_since.map_or(0, |since| since.elapsed().as_secs()),
             ..record.health.clone()
         });
-        all.collect()
+        services.collect()
     }
 }
 

@@ -103,7 +103,7 @@ impl AgentLoop {
                     self.observe(&mut agent, &mut running);
                     observing = true;
                 }
-                () = self.until(wake_at) => {}
+                () = self.sleep_until_wake(wake_at) => {}
                 Some(done) = running.join_next() => match done {
                     Ok(Done::Op(op, outcome)) => self.finished(&mut agent, &op, outcome),
                     Ok(Done::Observed(Ok(facts))) => {
@@ -128,7 +128,9 @@ impl AgentLoop {
             let mut codes = Codes::default();
             let mut plan = codes.record(|| self.plan(&mut agent, &planned, standing));
             waits.retain(|subject, wait| !wait.is_closed() && !plan.cancelled.contains(subject));
-            plan.ops.into_iter().for_each(|op| self.carry_out(&mut running, &mut waits, op));
+            for op in plan.ops {
+                self.carry_out(&mut running, &mut waits, op);
+            }
 
             if reporting {
                 // Send one batch of reports at a time, so that they arrive in order. Planning runs again when
@@ -136,8 +138,10 @@ impl AgentLoop {
                 agent.not_sent(&plan.reports);
             } else if !plan.reports.is_empty() {
                 reporting = true;
-                if plan.reports.len() < REPORTS_MAX {
-                    plan.reports.extend(self.codes_report(&planned, &codes));
+                if plan.reports.len() < REPORTS_MAX
+                    && let Some(report) = self.codes_report(&planned, &codes)
+                {
+                    plan.reports.push(report);
                 }
                 self.report(&mut running, plan.reports);
             }
@@ -177,7 +181,7 @@ impl AgentLoop {
         if freshness::is_caught_up(&self.fresh) { Standing::CaughtUp } else { Standing::Behind }
     }
 
-    async fn until(&self, wake_at: Option<Timestamp>) {
+    async fn sleep_until_wake(&self, wake_at: Option<Timestamp>) {
         match wake_at {
             Some(at) => tokio::time::sleep(Duration::from_millis(at.since_ms(self.now()).max(1))).await,
             None => std::future::pending().await,
@@ -240,17 +244,16 @@ impl AgentLoop {
     }
 }
 
+/// Waits for the driver's next event. Never returns if the driver has no events, or has closed their channel.
 async fn next_event(events: &mut Option<tokio::sync::mpsc::Receiver<Fact>>) -> Option<Fact> {
-    match events {
-        Some(receiver) => match receiver.recv().await {
-            Some(fact) => Some(fact),
-            None => {
-                *events = None;
-                std::future::pending().await
-            }
-        },
-        None => std::future::pending().await,
+    if let Some(receiver) = events
+        && let Some(fact) = receiver.recv().await
+    {
+        return Some(fact);
     }
+
+    *events = None;
+    std::future::pending().await
 }
 
 fn failure(error: &DriverError) -> Failure {

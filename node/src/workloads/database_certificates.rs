@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Interval between checks for missing certificates. It is shorter than the time it takes to create a database.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The names and addresses of a database.
 pub(crate) fn service(state: &State, id: ResourceId) -> Option<Service> {
@@ -43,13 +43,15 @@ impl services::Service for DatabaseCertificates {
     const NAME: &str = "database-certificates";
 
     async fn wait(&mut self) {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         let mut outcome = Ok(());
         let state = self.proposer.published.state();
         let now = self.proposer.clock.now();
+
+        // Keep the entry of a deleted database until its certificate is removed, so that a failure is retried.
         self.issued.retain(|id, _| {
             state.storage.databases.contains_key(id) || self.databases.remove_certificate(*id).is_err()
         });
@@ -57,11 +59,12 @@ impl services::Service for DatabaseCertificates {
         let wanted: Vec<_> =
             state.storage.databases.keys().filter_map(|id| Some((*id, service(&state, *id)?))).collect();
         for (id, mut wanted) in wanted {
-            if self.issued.get(&id).is_some_and(|(service, certificate)| {
+            let is_current = self.issued.get(&id).is_some_and(|(service, certificate)| {
                 *service == wanted
                     && !certificate.is_due(now)
                     && !is_replaced(&state, &certificate.authority_pem())
-            }) {
+            });
+            if is_current {
                 continue;
             }
 
@@ -84,15 +87,15 @@ impl DatabaseCertificates {
     async fn renew(&self, database: ResourceId) -> anyhow::Result<HttpsIdentity> {
         let key = HttpsKey::generate()?;
         let public_half = Bytes::copy_from_slice(key.public_half());
-        let papers = match self.issuer.has_key() {
-            true => self
-                .issuer
+        let signed = if self.issuer.has_key() {
+            self.issuer
                 .certify_database(self.proposer.me(), database, &public_half)
-                .map_err(|error| error.why),
-            false => ask_voters(&self.proposer, CertifyDatabase { database, public_half }).await,
+                .map_err(|error| error.why)
+        } else {
+            ask_voters(&self.proposer, CertifyDatabase { database, public_half }).await
         };
 
-        let certificate = HttpsIdentity::new(&key, &papers.map_err(anyhow::Error::msg)?)?;
+        let certificate = HttpsIdentity::new(&key, &signed.map_err(anyhow::Error::msg)?)?;
         self.databases.set_certificate(database, certificate.pem())?;
         Ok(certificate)
     }

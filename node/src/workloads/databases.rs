@@ -22,7 +22,7 @@ use crate::{
 
 /// Maximum interval between checks, within which an exited proxy is restarted. Normally a check is triggered
 /// earlier, by the leader's confirmation every second that this node is up to date.
-const LOOK_EVERY: Duration = Duration::from_millis(1_200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(1_200);
 
 /// This server's services other than volumes that are reached through the gateway. `volumes` gives the
 /// volumes' paths.
@@ -83,32 +83,36 @@ impl Service for DatabaseLeases {
         // the state is at least as new as that time.
         let confirmed_at = *self.fresh.borrow();
         let state = self.published.state();
-        let is_used = !(state.storage.databases.is_empty() && self.sent_for.storage.databases.is_empty());
-        let is_due = self.due_at <= Instant::now();
-        if is_used && (!has_same_endpoints(&self.sent_for, &state) || is_due) {
-            let latest = self.latest.borrow().clone();
-            let is_known = Arc::ptr_eq(&self.sent_for, &state) && !latest.nodes.is_empty();
-            let endpoints = if is_known { latest } else { Arc::new(endpoints(&state, self.databases.me())) };
-            if let Some(at) = confirmed_at {
-                self.databases.renew_leases(&endpoints, at);
-            }
-
-            if is_due || *self.latest.borrow() != endpoints {
-                // Also keep the backups of databases in the trash, which have no endpoint.
-                self.databases.retain_backups(state.storage.databases.keys());
-                self.latest.send_replace(endpoints);
-                self.due_at = Instant::now() + LOOK_EVERY;
-            }
-
-            self.sent_for = state;
+        if state.storage.databases.is_empty() && self.sent_for.storage.databases.is_empty() {
+            return Ok(());
         }
 
+        let is_due = self.due_at <= Instant::now();
+        if has_same_endpoints(&self.sent_for, &state) && !is_due {
+            return Ok(());
+        }
+
+        let latest = self.latest.borrow().clone();
+        let is_known = Arc::ptr_eq(&self.sent_for, &state) && !latest.nodes.is_empty();
+        let endpoints = if is_known { latest } else { Arc::new(endpoints(&state, self.databases.me())) };
+        if let Some(at) = confirmed_at {
+            self.databases.renew_leases(&endpoints, at);
+        }
+
+        if is_due || *self.latest.borrow() != endpoints {
+            // Also keep the backups of databases in the trash, which have no endpoint.
+            self.databases.retain_backups(state.storage.databases.keys());
+            self.latest.send_replace(endpoints);
+            self.due_at = Instant::now() + CHECK_INTERVAL;
+        }
+
+        self.sent_for = state;
         Ok(())
     }
 
     async fn wait(&mut self) {
         tokio::select! {
-            _ = timeout(LOOK_EVERY, self.applied.changed()) => {}
+            _ = timeout(CHECK_INTERVAL, self.applied.changed()) => {}
             Ok(()) = self.fresh.changed() => self.due_at = Instant::now(),
         }
     }
@@ -156,8 +160,8 @@ impl Service for DatabaseProxy {
             Some(volumes) => volumes.ensure_gate().await,
             None => Ok(()),
         };
-        gate.and(self.databases.send_endpoints(&endpoints).await)
-            .context("databases are not reached through this server")
+        let sent = self.databases.send_endpoints(&endpoints).await;
+        gate.and(sent).context("databases are not reached through this server")
     }
 
     async fn wait(&mut self) {

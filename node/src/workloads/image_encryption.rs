@@ -108,11 +108,14 @@ impl Service for ImageEncryption {
 
     async fn reconcile(&mut self) -> Result<()> {
         let plain = self.images.to_encrypt().await?;
-        if std::mem::take(&mut self.is_key_wanted) || !plain.is_empty() {
+        let is_key_wanted = std::mem::take(&mut self.is_key_wanted);
+        if is_key_wanted || !plain.is_empty() {
             Box::pin(await_project_key(&self.proposer, &self.custody, CITY_KEY)).await;
         }
+
         // `status` names a locked server already.
-        if timeout(Duration::ZERO, self.files.keys().wait_for(CITY_KEY)).await.is_err() {
+        let is_locked = timeout(Duration::ZERO, self.files.keys().wait_for(CITY_KEY)).await.is_err();
+        if is_locked {
             return Ok(());
         }
 

@@ -115,7 +115,8 @@ impl Jobs for JobSandboxes {
     }
 
     async fn start(&self, share: Option<ResourceId>) -> io::Result<JobConnections> {
-        Ok(Box::pin(self.launch(COMMAND, share).await?.map_ok(|stream| Box::new(stream) as Box<dyn Duplex>)))
+        let connections = self.launch(COMMAND, share).await?;
+        Ok(Box::pin(connections.map_ok(|stream| Box::new(stream) as Box<dyn Duplex>)))
     }
 }
 
@@ -128,7 +129,9 @@ impl JobSandboxes {
         share: Option<ResourceId>,
     ) -> io::Result<BoxStream<'static, io::Result<UnixStream>>> {
         let name = format!("job-{}", uuid::Uuid::new_v4().simple());
-        let first_id = FIRST_ID + self.started.fetch_add(1, Ordering::Relaxed) % ID_RANGES * IDS;
+        let id_range = self.started.fetch_add(1, Ordering::Relaxed) % ID_RANGES;
+        let first_id = FIRST_ID + id_range * IDS;
+
         let parent = self.sandboxes.run.join("data");
         let running = Running { sandboxes: self.sandboxes.clone(), name };
         let data = parent.join(&running.name);
@@ -160,6 +163,7 @@ impl JobSandboxes {
             sandboxes.run_client(name, &[PROGRAM, command], &[]).await
         };
 
+        // The stream drives the job, and ends with it.
         Ok(Box::pin(stream::try_unfold((listener, job.boxed()), |(listener, mut job)| async move {
             let connection = tokio::select! {
                 accepted = listener.accept() => accepted?.0,

@@ -16,7 +16,7 @@ use scp_model::{
     command::ConfirmErasure,
     compliance::{
         holding::Holding,
-        outside::{CopyContent, CopyPlace, DELETED_BACKUPS_KEPT_MS},
+        outside::{CopyContent, CopyPlace, DELETED_BACKUPS_KEPT_MS, OutsideCopy},
     },
 };
 use scp_state::State;
@@ -51,39 +51,18 @@ impl Service for Leftovers {
         }
 
         let has_test_restore = !self.remove_test_restore(&state).await?;
-        let own = state
-            .outside_copies()
-            .filter(|(_, copy)| matches!(copy.place, CopyPlace::Server { node, .. } if node == me));
-        let checks = own.filter_map(|(number, copy)| {
-            let age_ms = self.proposer.clock.now().since_ms(copy.since);
-            let check = match copy.content {
-                CopyContent::Holding(Holding::Backup(database)) => {
-                    // Do not confirm an erasure while a database member may still run, because it could write another
-                    // backup file. Nor while a test restore runs, because that holds a full copy of a database.
-                    let is_in_use = has_test_restore || state.holdout(Unit::Member(database)).is_some();
-                    let is_needed = state.needs_fetched(database, self.proposer.clock.now());
-                    if is_needed == Some(true) || is_in_use && is_erased(&state, database) {
-                        return None;
-                    }
+        let mut checks = Vec::new();
+        for (number, copy) in state.outside_copies() {
+            let is_here = matches!(copy.place, CopyPlace::Server { node, .. } if node == me);
+            // Do not confirm an erasure while a test restore runs, because that holds a full copy of a database.
+            if !is_here || (has_test_restore && is_backup_of_erased(&state, copy)) {
+                continue;
+            }
+            if let Some(check) = self.plan_check(&state, copy) {
+                checks.push((number, check));
+            }
+        }
 
-                    let is_deleted = !state.storage.databases.contains_key(&database);
-                    let is_old = age_ms >= DELETED_BACKUPS_KEPT_MS
-                        || state.has_outlived_fetched(database)
-                        || is_needed == Some(false);
-                    Check::Backups { database, has_expired: is_deleted && is_old }
-                }
-                CopyContent::AuditEntries { last_index } if age_ms >= AUDIT_FETCHED_MS => {
-                    Check::AuditEntries { last_index }
-                }
-                CopyContent::Holding(_) | CopyContent::Object(_) | CopyContent::AuditEntries { .. } => {
-                    return None;
-                }
-            };
-
-            Some((number, check))
-        });
-
-        let checks: Vec<_> = checks.collect();
         let data_dir = self.data_dir.clone();
         if checks.is_empty() && state.residency.erasures.is_empty() {
             return Ok(());
@@ -117,13 +96,39 @@ impl Service for Leftovers {
 }
 
 impl Leftovers {
+    /// Returns what must be gone before a copy is confirmed as removed, or `None` if it cannot be confirmed now.
+    fn plan_check(&self, state: &State, copy: &OutsideCopy) -> Option<Check> {
+        let age_ms = self.proposer.clock.now().since_ms(copy.since);
+        match copy.content {
+            CopyContent::Holding(Holding::Backup(database)) => {
+                // Do not confirm an erasure while a database member may still run, because it could write another
+                // backup file.
+                let may_run = state.holdout(Unit::Member(database)).is_some();
+                let is_needed = state.needs_fetched(database, self.proposer.clock.now());
+                if is_needed == Some(true) || (may_run && is_erased(state, database)) {
+                    return None;
+                }
+
+                let is_deleted = !state.storage.databases.contains_key(&database);
+                let is_old = age_ms >= DELETED_BACKUPS_KEPT_MS
+                    || state.has_outlived_fetched(database)
+                    || is_needed == Some(false);
+                Some(Check::Backups { database, has_expired: is_deleted && is_old })
+            }
+            CopyContent::AuditEntries { last_index } if age_ms >= AUDIT_FETCHED_MS => {
+                Some(Check::AuditEntries { last_index })
+            }
+            CopyContent::Holding(_) | CopyContent::Object(_) | CopyContent::AuditEntries { .. } => None,
+        }
+    }
+
     /// Lets database backups use added disks. A failure is only logged, so that a full disk does not prevent
     /// the erasures that would free space.
     async fn allow_added_disks(&self) {
         let backup_store = scp_database::paths::backup_store(&self.data_dir.join("databases"));
-        if let Ok(Err(error)) =
-            tokio::task::spawn_blocking(move || BackupFolders::allow_added_disks(&backup_store)).await
-        {
+        let allowed =
+            tokio::task::spawn_blocking(move || BackupFolders::allow_added_disks(&backup_store)).await;
+        if let Ok(Err(error)) = allowed {
             tracing::warn!(%error, "the backups of databases stay on the system disk");
         }
     }
@@ -132,7 +137,7 @@ impl Leftovers {
     /// which database they came from. Returns false if a test restore is running.
     async fn remove_test_restore(&self, state: &State) -> Result<bool> {
         let is_awaited = state.outside_copies().any(|(_, copy)| {
-            matches!(copy.content, CopyContent::Holding(Holding::Backup(database)) if is_erased(state, database))
+            is_backup_of_erased(state, copy)
                 && matches!(copy.place, CopyPlace::Server { node, .. } if node == self.proposer.me())
         });
 
@@ -143,6 +148,10 @@ impl Leftovers {
             Some(_) | None => Ok(true),
         }
     }
+}
+
+fn is_backup_of_erased(state: &State, copy: &OutsideCopy) -> bool {
+    matches!(copy.content, CopyContent::Holding(Holding::Backup(database)) if is_erased(state, database))
 }
 
 fn is_erased(state: &State, database: ResourceId) -> bool {
@@ -164,7 +173,7 @@ fn is_erased(state: &State, database: ResourceId) -> bool {
 /// Removes the backups of erased databases. It scans the files, so it also finds backups that were never
 /// reported to the city.
 fn remove_erased(state: &State, data_dir: &Path) -> io::Result<()> {
-    let stored = names(&scp_database::paths::backup_store(&data_dir.join("databases")))?;
+    let stored = file_names(&scp_database::paths::backup_store(&data_dir.join("databases")))?;
     let erased = stored.iter().filter_map(|name| name.parse().ok()).filter(|id| is_erased(state, *id));
     for database in erased {
         Check::Backups { database, has_expired: true }.settle(data_dir)?;
@@ -187,18 +196,16 @@ impl Check {
             // A file's name begins with the index of its first entry.
             Self::AuditEntries { last_index } => {
                 let is_old = |name: &String| {
-                    name.split('-')
-                        .next()
-                        .and_then(|text| text.parse().ok())
-                        .is_some_and(|first: u64| first <= last_index)
+                    let first_index: Option<u64> = name.split('-').next().and_then(|text| text.parse().ok());
+                    first_index.is_some_and(|first_index| first_index <= last_index)
                 };
-                Ok(!names(&data_dir.join("audit"))?.iter().any(is_old))
+                Ok(!file_names(&data_dir.join("audit"))?.iter().any(is_old))
             }
         }
     }
 }
 
-fn names(dir: &Path) -> io::Result<Vec<String>> {
+fn file_names(dir: &Path) -> io::Result<Vec<String>> {
     match fs::read_dir(dir) {
         Ok(entries) => entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),

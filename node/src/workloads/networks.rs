@@ -45,13 +45,13 @@ use crate::{
 };
 
 /// Check interval. Manual changes are reverted within this time, plus the time that the repair takes.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the addresses of this server's interfaces are compared with those in the state.
 const REPORT_INTERFACES_EVERY: Duration = Duration::from_secs(30);
 /// A report that has not appeared in the state after this time is assumed lost, and sent again.
 const REPEAT_REPORT_AFTER: Duration = Duration::from_secs(10);
 /// Poll interval until this node first learns the city's desired state.
-const LOOK_FIRST_EVERY: Duration = Duration::from_millis(200);
+const STARTUP_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for a guest's ports to be created, after which its start is retried later.
 const IN_FORCE_WITHIN: Duration = Duration::from_secs(20);
 /// Connection timeout. A guest in the same city responds sooner if it is listening.
@@ -97,21 +97,16 @@ pub struct TenantNetworks {
 impl InForce {
     fn of(order: &NodeNetwork, trouble: Option<String>) -> Self {
         let mut in_force = Self { trouble, ..Self::default() };
-        for (router, port) in order.routers.iter().flat_map(|(number, router)| {
-            router.segments.values().flat_map(|segment| &segment.here).map(move |port| (*number, port))
-        }) {
-            let id = port.id;
-            let addresses = port.addresses.clone();
-            let is_bridged = order.routers[&router].lan.is_some();
-            match port.vm {
-                Some(vm) => in_force.ports.entry(vm).or_default().push(Port {
-                    id,
-                    router,
-                    addresses,
-                    is_bridged,
-                    is_arriving: false,
-                }),
-                None => drop(in_force.instance_ports.insert(id)),
+        for (number, router) in &order.routers {
+            let is_bridged = router.lan.is_some();
+            for local in router.segments.values().flat_map(|segment| &segment.here) {
+                let Some(vm) = local.vm else {
+                    in_force.instance_ports.insert(local.id);
+                    continue;
+                };
+                let addresses = local.addresses.clone();
+                let port = Port { id: local.id, router: *number, addresses, is_bridged, is_arriving: false };
+                in_force.ports.entry(vm).or_default().push(port);
             }
         }
 
@@ -158,25 +153,25 @@ impl TenantNetworks {
 
     /// Reports the server as unable to run VMs while its tenant networks do not work, because a VM that
     /// nobody can reach is useless.
-    pub fn compute(&self, mut without: watch::Receiver<Compute>) -> watch::Receiver<Compute> {
+    pub fn compute(&self, mut of_hypervisor: watch::Receiver<Compute>) -> watch::Receiver<Compute> {
         let mut missing = self.missing.subscribe();
-        let together = |compute: &Compute, missing: &Option<String>| match missing {
+        let combine = |compute: &Compute, missing: &Option<String>| match missing {
             Some(reason) if compute.runs_vms() => Compute::None { reason: reason.clone() },
             Some(_) | None => compute.clone(),
         };
 
-        let first = together(&without.borrow_and_update(), &missing.borrow_and_update());
+        let first = combine(&of_hypervisor.borrow_and_update(), &missing.borrow_and_update());
         let (compute, follow) = watch::channel(first);
         tokio::spawn(async move {
             loop {
-                // Keep running if `without` closes: the hypervisor drops that sender once its capabilities
+                // Keep running if `of_hypervisor` closes: the hypervisor drops that sender once its capabilities
                 // are final, but the networks' status can still change.
                 tokio::select! {
-                    Ok(()) = without.changed() => {}
+                    Ok(()) = of_hypervisor.changed() => {}
                     Ok(()) = missing.changed() => {}
                     () = compute.closed() => return,
                 }
-                let now = together(&without.borrow_and_update(), &missing.borrow_and_update());
+                let now = combine(&of_hypervisor.borrow_and_update(), &missing.borrow_and_update());
                 compute.send_if_modified(|known| std::mem::replace(known, now.clone()) != now);
             }
         });
@@ -209,26 +204,29 @@ impl TenantNetworks {
     /// `network trace` needs their subnets.
     async fn report_interfaces(&self, proposer: &Proposer) {
         // A server that lacks `ip` runs no VMs, and reports that instead.
-        let Ok(found) = self.driver.interfaces().await else { return };
-        let found = found.into_iter().take(INTERFACES_MAX).collect();
+        let Ok(interfaces) = self.driver.interfaces().await else { return };
+        let interfaces = interfaces.into_iter().take(INTERFACES_MAX).collect();
         let state = proposer.published.state();
-        if state.nodes.get(&proposer.me()).is_some_and(|node| node.interfaces != found) {
-            report(proposer, Report::Interfaces(found));
+        if state.nodes.get(&proposer.me()).is_some_and(|node| node.interfaces != interfaces) {
+            report(proposer, Report::Interfaces(interfaces));
         }
     }
 
     /// Reports this server's tunnel settings to the state. Other servers need its WireGuard public key, and
     /// the report shows administrators whether encryption is in force.
     async fn report_tunnels(&self, proposer: &Proposer, last: &mut Option<(Instant, NodeTunnels)>) {
-        let Some(found) = self.driver.tunnels().await.ok().and_then(|tunnels| tunnels.report) else { return };
-        let is_pending =
-            last.as_ref().is_some_and(|(at, before)| *before == found && at.elapsed() < REPEAT_REPORT_AFTER);
+        let Some(current) = self.driver.tunnels().await.ok().and_then(|tunnels| tunnels.report) else {
+            return;
+        };
+        let is_pending = last
+            .as_ref()
+            .is_some_and(|(at, before)| *before == current && at.elapsed() < REPEAT_REPORT_AFTER);
         let state = proposer.published.state();
         if !is_pending
-            && state.nodes.get(&proposer.me()).is_some_and(|node| node.tunnels.as_ref() != Some(&found))
+            && state.nodes.get(&proposer.me()).is_some_and(|node| node.tunnels.as_ref() != Some(&current))
         {
-            *last = Some((Instant::now(), found.clone()));
-            report(proposer, Report::Tunnels(found));
+            *last = Some((Instant::now(), current.clone()));
+            report(proposer, Report::Tunnels(current));
         }
     }
 
@@ -279,10 +277,8 @@ impl TenantNetworks {
     /// Waits until an instance's port has been configured on this node.
     pub async fn await_port(&self, port: ResourceId) -> Result<(), String> {
         let mut in_force = self.in_force.subscribe();
-        if let Ok(Ok(_)) =
-            timeout(IN_FORCE_WITHIN, in_force.wait_for(|in_force| in_force.instance_ports.contains(&port)))
-                .await
-        {
+        let has_port = |in_force: &InForce| in_force.instance_ports.contains(&port);
+        if let Ok(Ok(_)) = timeout(IN_FORCE_WITHIN, in_force.wait_for(has_port)).await {
             return Ok(());
         }
 
@@ -305,13 +301,18 @@ impl TenantNetworks {
         ports.iter().map(lines_of).filter(|(_, lines)| !lines.is_empty()).collect()
     }
 
+    /// Returns the ports of a VM that are configured now.
+    fn current_ports(&self, vm: VmId) -> Vec<Port> {
+        self.in_force.borrow().ports.get(&vm).cloned().unwrap_or_default()
+    }
+
     /// Returns a local VM's ports, once they have been configured.
     async fn ports(&self, doing: &str, vm: VmId) -> Result<Vec<Port>, DriverError> {
         let published = self.published.read().unwrap_or_else(PoisonError::into_inner).clone();
         let Some(published) = published else { return Ok(Vec::new()) };
         let wanted: Vec<ResourceId> = published.state().ports_of(vm).map(|(port, _)| port.id).collect();
         let may_be_arriving = published.state().migration_of(vm).is_some();
-        let is_whole = |in_force: &InForce| {
+        let has_all_ports = |in_force: &InForce| {
             let here = in_force.ports.get(&vm).map(Vec::as_slice).unwrap_or_default();
             wanted
                 .iter()
@@ -319,8 +320,8 @@ impl TenantNetworks {
         };
 
         let mut in_force = self.in_force.subscribe();
-        if let Ok(Ok(found)) = timeout(IN_FORCE_WITHIN, in_force.wait_for(is_whole)).await {
-            return Ok(found.ports.get(&vm).cloned().unwrap_or_default());
+        if let Ok(Ok(current)) = timeout(IN_FORCE_WITHIN, in_force.wait_for(has_all_ports)).await {
+            return Ok(current.ports.get(&vm).cloned().unwrap_or_default());
         }
 
         let trouble = self.in_force.borrow().trouble.clone();
@@ -372,7 +373,7 @@ impl Service for NetworkConfiguration {
 
     async fn wait(&mut self) {
         if self.order.is_none() {
-            return tokio::time::sleep(LOOK_FIRST_EVERY).await;
+            return tokio::time::sleep(STARTUP_INTERVAL).await;
         }
 
         let changed = async {
@@ -380,7 +381,7 @@ impl Service for NetworkConfiguration {
                 && is_same(&self.known, &self.proposer.published.state())
             {}
         };
-        let _ = timeout(LOOK_EVERY, changed).await;
+        let _ = timeout(CHECK_INTERVAL, changed).await;
     }
 }
 
@@ -441,13 +442,13 @@ impl Connections for TenantNetworks {
 
     /// Lists the VM's tracked connections. Each line begins with the number of its router.
     async fn tracked(&self, vm: VmId) -> String {
-        let ports = self.in_force.borrow().ports.get(&vm).cloned().unwrap_or_default();
-        let mut all = String::new();
+        let ports = self.current_ports(vm);
+        let mut connections = String::new();
         for Port { router, addresses, .. } in ports {
             let lines = self.driver.tracked(router, addresses).await.unwrap_or_default();
-            all.extend(lines.lines().map(|line| format!("{} {line}\n", router.0)));
+            connections.extend(lines.lines().map(|line| format!("{} {line}\n", router.0)));
         }
-        all
+        connections
     }
 
     async fn track(&self, vm: VmId, connections: &str) {
@@ -467,7 +468,7 @@ impl Connections for TenantNetworks {
     }
 
     async fn traffic(&self, vm: VmId) -> (u64, u64) {
-        let ports = self.in_force.borrow().ports.get(&vm).cloned().unwrap_or_default();
+        let ports = self.current_ports(vm);
         let routers = ports.iter().map(|port| port.router).collect();
         let known = self.driver.counters_behind(routers).await.unwrap_or_default();
         let counters = ports.iter().filter_map(|port| known.get(&port.id));
@@ -478,7 +479,7 @@ impl Connections for TenantNetworks {
 
     async fn open(&self, vm: VmId, port: u16) -> Result<TcpStream, DriverError> {
         let doing = format!("reaching port {port} of VM {vm}");
-        let ports = self.in_force.borrow().ports.get(&vm).cloned().unwrap_or_default();
+        let ports = self.current_ports(vm);
         let mut addresses: Vec<(NetNumber, IpAddr)> = Vec::new();
         for port in &ports {
             addresses.extend(port.addresses.iter().map(|address| (port.router, *address)));
@@ -487,13 +488,17 @@ impl Connections for TenantNetworks {
         let mut why =
             "this server knows no address of it; a VM without one gets it at its next start".to_owned();
         for (router, address) in addresses {
-            match timeout(CONNECT_WITHIN, self.driver.connect(router, SocketAddr::new(address, port))).await {
+            let connect = self.driver.connect(router, SocketAddr::new(address, port));
+            let failure = match timeout(CONNECT_WITHIN, connect).await {
                 Ok(Ok(stream)) => return Ok(stream),
-                // Keep a "connection refused" error: it shows that the guest is up, so it is more useful than
-                // a later address's failure.
-                _ if why.contains("Connection refused") => {}
-                Ok(Err(error)) => why = format!("{address}: {error}"),
-                Err(_) => why = format!("{address} does not answer"),
+                Ok(Err(error)) => format!("{address}: {error}"),
+                Err(_) => format!("{address} does not answer"),
+            };
+
+            // Keep a "connection refused" error: it shows that the guest is up, so it is more useful than
+            // a later address's failure.
+            if !why.contains("Connection refused") {
+                why = failure;
             }
         }
 

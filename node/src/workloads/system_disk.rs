@@ -65,8 +65,8 @@ fn promised_bytes_of(state: &State, size_mib: u64) -> u64 {
 fn written_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let sizes = entries.map(|entry| match entry.metadata() {
-        Ok(found) if found.is_dir() => written_bytes(&entry.path()),
-        Ok(found) if found.nlink() == 1 => found.blocks() * SECTOR_BYTES,
+        Ok(metadata) if metadata.is_dir() => written_bytes(&entry.path()),
+        Ok(metadata) if metadata.nlink() == 1 => metadata.blocks() * SECTOR_BYTES,
         Ok(_) | Err(_) => 0,
     });
     sizes.sum()
@@ -78,7 +78,8 @@ impl Accounts for DiskAccounts {
             self.published.state().nodes.get(&self.me).map_or(0, |node| node.profile.capacity.disk_mib);
         // The images can be on a smaller file system of their own.
         let images = rustix::fs::statvfs(self.data_dir.join("images"));
-        images.map_or(u64::MAX, |disk| disk.f_blocks * disk.f_frsize).min(capacity_mib << 20)
+        let images_disk_bytes = images.map_or(u64::MAX, |disk| disk.f_blocks * disk.f_frsize);
+        images_disk_bytes.min(capacity_mib << 20)
     }
 
     fn promised_bytes(&self) -> u64 {

@@ -116,12 +116,8 @@ pub(crate) async fn compare(
     }
 
     let after = proposer.published.state();
-    if after
-        .storage
-        .volumes
-        .get(&volume)
-        .is_none_or(|volume| volume.revision != revision || volume.head != status.head)
-    {
+    let current = after.storage.volumes.get(&volume);
+    if current.is_none_or(|current| current.revision != revision || current.head != status.head) {
         return Err("its head or its replicas changed meanwhile".into());
     }
 

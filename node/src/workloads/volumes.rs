@@ -20,7 +20,7 @@ use crate::{
     startup::services::{self, Service},
 };
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const SUPERVISE_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay between replacing two outdated heads or replicas, so that the first one's guest has resumed before the next is
 /// paused.
 const REPLACE_EVERY: Duration = Duration::from_secs(5);
@@ -71,8 +71,8 @@ impl Service for VolumeProcesses {
         if self.replaced_at.elapsed() >= REPLACE_EVERY && freshness::is_caught_up(&self.fresh) {
             self.replaced_at = Instant::now();
             let state = self.published.state();
-            if let Some(volume) =
-                self.volumes.old_heads().into_iter().find(|volume| is_in_sync(&state, *volume))
+            let replaceable = self.volumes.old_heads().into_iter().find(|volume| is_in_sync(&state, *volume));
+            if let Some(volume) = replaceable
                 && let Err(error) = self.volumes.replace_head(volume).await
             {
                 tracing::warn!(%volume, %error, "a head from before the upgrade is not replaced yet");
@@ -83,7 +83,7 @@ impl Service for VolumeProcesses {
     }
 
     async fn wait(&mut self) {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(SUPERVISE_INTERVAL).await;
     }
 }
 
@@ -181,6 +181,7 @@ impl Service for ProcessWatchdog {
         let bound = |dir: &Path| {
             process::bound_logs(dir).with_context(|| format!("cannot rotate a log in {}", dir.display()))
         };
+        // Rotate in every directory before an error is returned.
         let others =
             ["databases", "router", "shares", "apps/instances"].map(|name| bound(&run.with_file_name(name)));
         others.into_iter().fold(bound(run), Result::and)?;

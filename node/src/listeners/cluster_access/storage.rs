@@ -52,16 +52,17 @@ impl Storage for ClusterAccess {
             is_intact
         };
 
-        let here = self.engines.images.read_chunk(piece, bytes_max).await.map_err(internal)?;
-        if let Some(bytes) = here.filter(|bytes| is_intact(self.me(), bytes)) {
+        let local = self.engines.images.read_chunk(piece, bytes_max).await.map_err(internal)?;
+        if let Some(bytes) = local.filter(|bytes| is_intact(self.me(), bytes)) {
             return Ok(bytes);
         }
 
-        let ask = wire::pack(&WantChunk { digest: piece, bytes_max }).map_err(internal)?;
+        let request_bytes = wire::pack(&WantChunk { digest: piece, bytes_max }).map_err(internal)?;
         let mut failure =
             ClusterError::NotFound { why: format!("no server has all of image {}", image.name).into() };
         for node in image.holders().filter(|node| *node != self.me()) {
-            match self.proposer.transport.request(node, Lane::Bulk, ask.clone(), ASK_TIMEOUT).await {
+            match self.proposer.transport.request(node, Lane::Bulk, request_bytes.clone(), ASK_TIMEOUT).await
+            {
                 Ok(bytes) if is_intact(node, &bytes) => return Ok(bytes),
                 Ok(_) => {}
                 Err(error) => failure = unreachable(node, error),

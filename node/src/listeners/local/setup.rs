@@ -15,7 +15,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use anyhow::{Context, Result, anyhow};
 use axum::{
     Json, Router,
-    body::{Body, to_bytes},
+    body::{Body, Bytes, to_bytes},
     extract::State,
     http::{HeaderMap, StatusCode},
     routing::post,
@@ -135,17 +135,17 @@ async fn listen(daemon: Arc<Daemon>, entered_city: watch::Receiver<()>) -> Resul
         SocketAddr::new(api.ip(), port.context("the setup needs the port after --api-port of scpd")?);
     let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
 
-    let own = rcgen::generate_simple_self_signed(vec![api.ip().to_string()])?;
-    let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+    let self_signed = rcgen::generate_simple_self_signed(vec![api.ip().to_string()])?;
+    let key = PrivateKeyDer::Pkcs8(self_signed.signing_key.serialize_der().into());
     let tls = ServerConfig::builder_with_provider(Arc::new(scp_host::crypto_provider()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
-        .with_single_cert(vec![own.cert.der().clone()], key)?;
+        .with_single_cert(vec![self_signed.cert.der().clone()], key)?;
 
     let code = BASE32_NOPAD.encode(&rand::random::<[u8; CODE_BYTES]>());
     let screen = LocalSetup {
         url: format!("https://{address}/"),
-        fingerprint: fingerprint(own.cert.der()).to_string(),
+        fingerprint: fingerprint(self_signed.cert.der()).to_string(),
         code: Some([&code[..4], &code[4..8], &code[8..12], &code[12..]].join("-")),
         city: None,
         ca_certificate: None,
@@ -206,8 +206,8 @@ fn ticket_in(headers: &HeaderMap) -> Result<Secret, StatusCode> {
 async fn offer(State(session): State<Arc<Session>>, headers: HeaderMap) -> Result<Json<Value>, StatusCode> {
     session.authenticate(&headers)?;
     let disks = setup_actions::unused_disks(&session.daemon).await;
-    let name =
-        session.daemon.config.names.name.clone().or_else(|| host_name().ok()).map(|name| name.to_string());
+    let configured_name = session.daemon.config.names.name.clone();
+    let name = configured_name.or_else(|| host_name().ok()).map(|name| name.to_string());
 
     // Generate a new recovery code for each response, so that someone else who has seen the setup code cannot
     // fetch the recovery code that the city will use.
@@ -245,24 +245,26 @@ async fn start(
     }
 
     session.daemon.rebuild_step.send_replace(String::new());
-    tokio::spawn(async move {
-        // Run the setup in a nested task, so that a panic is reported as a failed attempt.
-        let result = match tokio::spawn(setup_actions::run(session.daemon.clone(), body)).await {
-            Ok(result) => result,
-            Err(_) => Err(Failure::from(LifeError::Failed(anyhow!("the setup has crashed")))),
-        };
-
-        let outcome = match result {
-            Ok(done) => json!({ "done": done }),
-            Err(failure) => {
-                let (_, problem) = failure.problem();
-                json!({ "problem": problem, "has_city": session.daemon.has_city() })
-            }
-        };
-        session.attempt.send_replace(Some(Attempt { ticket, outcome: Some(outcome) }));
-    });
-
+    tokio::spawn(run_attempt(session, ticket, body));
     Ok(StatusCode::ACCEPTED)
+}
+
+/// Runs the setup, and stores its outcome for [`progress`].
+async fn run_attempt(session: Arc<Session>, ticket: Secret, body: Bytes) {
+    // Run the setup in a nested task, so that a panic is reported as a failed attempt.
+    let result = match tokio::spawn(setup_actions::run(session.daemon.clone(), body)).await {
+        Ok(result) => result,
+        Err(_) => Err(Failure::from(LifeError::Failed(anyhow!("the setup has crashed")))),
+    };
+
+    let outcome = match result {
+        Ok(done) => json!({ "done": done }),
+        Err(failure) => {
+            let (_, problem) = failure.problem();
+            json!({ "problem": problem, "has_city": session.daemon.has_city() })
+        }
+    };
+    session.attempt.send_replace(Some(Attempt { ticket, outcome: Some(outcome) }));
 }
 
 async fn progress(

@@ -91,6 +91,7 @@ pub(super) async fn run(daemon: Arc<Daemon>, body: Bytes) -> Result<Done, Failur
     let client = Client::unix(&daemon.config.socket).map_err(|error| LifeError::Failed(error.into()))?;
     let client = client.with_slow_answers().with_deadline(STEP_TIMEOUT);
     let mut done = enter_city(daemon.clone(), &client, request.action).boxed().await?;
+
     let mut has_disks = true;
     for device in request.disks {
         if let Err(error) = add_disk(&client, &done.node_name, &device).await {
@@ -102,20 +103,22 @@ pub(super) async fn run(daemon: Arc<Daemon>, body: Bytes) -> Result<Done, Failur
         }
     }
 
-    if daemon
+    let awaits_recovery = daemon
         .member()
-        .is_some_and(|member| member.proposer.published.state().backups.lineage.recovery.is_some())
-    {
-        let readiness = match has_disks {
-            true => client.report_ready().await.map_err(|error| error.to_string()),
-            false => Err("a disk is missing".to_owned()),
+        .is_some_and(|member| member.proposer.published.state().backups.lineage.recovery.is_some());
+    if awaits_recovery {
+        let readiness = if has_disks {
+            client.report_ready().await.map_err(|error| error.to_string())
+        } else {
+            Err("a disk is missing".to_owned())
         };
 
         match readiness {
             Ok(readiness) => done.recovery = Some(readiness),
-            Err(why) => done
-                .warnings
-                .push(format!("The recovery has not started ({why}). Start it: scpctl restore city")),
+            Err(why) => {
+                let warning = format!("The recovery has not started ({why}). Start it: scpctl restore city");
+                done.warnings.push(warning);
+            }
         }
     }
 
@@ -135,7 +138,8 @@ async fn enter_city(daemon: Arc<Daemon>, client: &Client, action: Action) -> Res
 
             let query = RawQuery(Some(REQUIRE_ENCRYPTION.to_owned()));
             let country = city.country.clone();
-            let mut done = Done::of_founder(init(State(daemon), query, Json(city)).boxed().await?.0);
+            let Json(created) = init(State(daemon), query, Json(city)).boxed().await?;
+            let mut done = Done::of_founder(created);
             done.recovery_code = Some(code.reveal());
 
             let enabled = timeout(STEP_TIMEOUT, enable_encryption(client, &code)).await;
@@ -145,7 +149,9 @@ async fn enter_city(daemon: Arc<Daemon>, client: &Client, action: Action) -> Res
                 ));
             }
 
-            done.warnings.extend(client.configure_new_city(&country).await.err());
+            if let Err(warning) = client.configure_new_city(&country).await {
+                done.warnings.push(warning);
+            }
             Ok(done)
         }
         Action::Join(request) => {

@@ -50,6 +50,7 @@ async fn forward(
     apps: Arc<Applications>,
     published: Published,
 ) -> io::Result<()> {
+    // The connection begins with the key of the build.
     let app = ResourceId::from_u128(client.read_u128().await?);
     let build = InstanceKey { app, epoch: Epoch(client.read_u64().await?) };
     let project = published.state().app(app).and_then(|known| known.resource.project);
@@ -77,10 +78,14 @@ async fn forward(
 }
 
 async fn resolve(host: String) -> Vec<Ipv4Addr> {
-    let Ok(Ok(found)) = timeout(LOOKUP_TIMEOUT, lookup_host((host, 0u16))).await else { return Vec::new() };
-    found
-        .filter_map(|found| if let IpAddr::V4(address) = found.ip() { Some(address) } else { None })
-        .collect()
+    let Ok(Ok(resolved)) = timeout(LOOKUP_TIMEOUT, lookup_host((host, 0u16))).await else {
+        return Vec::new();
+    };
+    let ipv4_addresses = resolved.filter_map(|socket| match socket.ip() {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    });
+    ipv4_addresses.collect()
 }
 
 /// Determines the host name or address to pass to the outbound proxy.
@@ -93,7 +98,7 @@ fn destination(
 ) -> Result<String, String> {
     let host = request.host.as_str();
     let port = request.port;
-    let from = &state.app_settings().registries;
+    let registries = &state.app_settings().registries;
     let checked: &[Ipv4Addr] = if addresses.is_empty() { &[ANYWHERE] } else { addresses };
 
     // Only IPv4 leaves a project's network.
@@ -101,8 +106,10 @@ fn destination(
         return Err(format!("the project's network rules forbid connections to {host}:{port}"));
     }
 
-    let mut mirrors =
-        [&from.pypi, &from.npm, &from.composer].into_iter().flatten().flat_map(|url| Url::parse(url));
+    let mut mirrors = [&registries.pypi, &registries.npm, &registries.composer]
+        .into_iter()
+        .flatten()
+        .flat_map(|url| Url::parse(url));
     if proxy.resolves_for_builds(host) || mirrors.any(|mirror| mirror.host_str() == Some(host)) {
         return Ok(host.to_owned());
     }

@@ -61,7 +61,10 @@ impl Service for StoppedDisks {
 
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         let project = *self.0.borrow_and_update();
-        project.map_or(Ok(()), |project| Err(anyhow::anyhow!("{project}")))
+        match project {
+            Some(project) => Err(anyhow::anyhow!("{project}")),
+            None => Ok(()),
+        }
     }
 
     async fn wait(&mut self) {
@@ -126,10 +129,11 @@ impl Service for DiskGrowth {
         let measure = move || (stop_disks(&apps, &state, &mut stopped), stopped);
         let (space, stopped) = spawn_blocking(measure).await?;
         self.stopped = stopped;
+
         let project = self.stopped.values().map(|(project, _)| *project).min();
         self.stopped_project.send_if_modified(|known| std::mem::replace(known, project) != project);
-        let space = space?;
 
+        let space = space?;
         let safe_for = Duration::from_secs(space.room_bytes(u64::MAX) / WRITE_BYTES_A_SECOND);
         self.pause = if self.stopped.is_empty() { safe_for.clamp(PAUSE_MIN, PAUSE_MAX) } else { PAUSE_MIN };
         Ok(())

@@ -26,8 +26,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 impl Applications {
     /// The CHAP password of an export.
     pub fn chap_password(&self, state: &State, export: ResourceId) -> Result<String, String> {
-        let found = state.resources.get(&ResourceKey { kind: Kind::IscsiExport, id: export });
-        let (project, created_at) = found
+        let known_export = state.resources.get(&ResourceKey { kind: Kind::IscsiExport, id: export });
+        let (project, created_at) = known_export
             .and_then(|resource| Some((resource.project?, resource.created_at)))
             .ok_or("this server does not know the export yet: repeat the request")?;
         let name = KeyName { project, resource: export };
@@ -82,8 +82,8 @@ impl IscsiProcesses {
         });
         let wanted: Vec<_> = wanted.collect();
         let is_wanted = |volume: ResourceId| wanted.iter().any(|(_, target)| target.head.volume == volume);
-        let left = targets.served().into_iter().filter(|(volume, _)| !is_wanted(*volume));
-        let stopped = join_all(left.map(|(volume, _)| targets.stop_serving(volume)).collect::<Vec<_>>());
+        let unwanted = targets.served().into_iter().filter(|(volume, _)| !is_wanted(*volume));
+        let stopped = join_all(unwanted.map(|(volume, _)| targets.stop_serving(volume)).collect::<Vec<_>>());
 
         let served = join_all(wanted.iter().map(|(_, target)| targets.serve(target)).collect::<Vec<_>>());
         let (stopped, served) = tokio::join!(stopped, served);
@@ -123,9 +123,8 @@ impl Service for IscsiProcesses {
 
         let mut applied = self.published.applied();
         let is_same = || {
-            self.known
-                .as_ref()
-                .is_some_and(|known| known.storage.volumes.ptr_eq(&self.published.state().storage.volumes))
+            let Some(known) = &self.known else { return false };
+            known.storage.volumes.ptr_eq(&self.published.state().storage.volumes)
         };
         let changed = async { while is_same() && applied.changed().await.is_ok() {} };
         let _ = tokio::time::timeout(PROBE_INTERVAL, changed).await;

@@ -54,9 +54,9 @@ impl DatabaseLogins {
     }
 
     async fn collect_finished_updates(&mut self) -> Result<()> {
-        let finished: BTreeMap<_, _>;
-        (finished, self.updates) =
+        let (finished, running): (BTreeMap<_, _>, BTreeMap<_, _>) =
             mem::take(&mut self.updates).into_iter().partition(|(_, update)| update.is_finished());
+        self.updates = running;
 
         for (app, update) in finished {
             if let Some(unrecorded) = update.await? {
@@ -76,17 +76,17 @@ impl Service for DatabaseLogins {
         self.collect_finished_updates().await?;
         let state = self.proposer.published.state();
         let me = self.proposer.me();
-        let is_concerned = |app: &AppRecord<'_>| {
+        let checks_logins = |app: &AppRecord<'_>| {
             let mut bindings = app.spec.template.databases.iter();
             state.level >= Level::FIFTH
                 && bindings.any(|(engine, binding)| app.login_check(*engine, binding).is_some())
         };
         self.reports.retain(|app, _| {
-            state.app(*app).is_some_and(|app| !app.resource.is_trashed() && is_concerned(&app))
+            state.app(*app).is_some_and(|app| !app.resource.is_trashed() && checks_logins(&app))
         });
         self.searched.retain(|key| state.instance(*key).is_some());
 
-        for app in state.apps().filter(is_concerned) {
+        for app in state.apps().filter(checks_logins) {
             let id = app.resource.id;
             if self.updates.contains_key(&id) {
                 continue;
@@ -109,11 +109,11 @@ impl Service for DatabaseLogins {
     }
 
     async fn wait(&mut self) {
-        let patience = if self.reports.is_empty() { IDLE_INTERVAL } else { BUSY_INTERVAL };
+        let wait_max = if self.reports.is_empty() { IDLE_INTERVAL } else { BUSY_INTERVAL };
         // The proxy runs only in a city with databases, and its own service reports its failures.
-        let Ok(Ok(reports)) = timeout(IDLE_INTERVAL * 2, seen_logins(&self.apps.databases, patience)).await
+        let Ok(Ok(reports)) = timeout(IDLE_INTERVAL * 2, seen_logins(&self.apps.databases, wait_max)).await
         else {
-            return sleep(patience).await;
+            return sleep(wait_max).await;
         };
 
         for (app, seen) in reports {
@@ -141,7 +141,7 @@ impl Update {
 
         let is_recorded = self.record(scans).await.is_ok();
         sleep(if is_recorded { PAUSE } else { IDLE_INTERVAL }).await;
-        (!is_recorded).then_some(self.seen)
+        if is_recorded { None } else { Some(self.seen) }
     }
 
     /// Proposes what the state does not have yet.
@@ -193,18 +193,18 @@ impl Update {
             let scan = scans.entry(instance.release).or_insert_with(|| {
                 earlier.unwrap_or(LoginScan { is_incomplete: true, ..LoginScan::default() })
             });
-            let Some(found) = self.search_instance(state, app, epoch).await else { continue };
+            let Some(new_scan) = self.search_instance(state, app, epoch).await else { continue };
             if instance.is_healthy() {
-                *scan = found;
+                *scan = new_scan;
                 complete.insert(instance.release);
                 continue;
             }
 
             // An instance that is starting may not have all its files yet, so its result removes nothing.
             let mut merged = scan.stated.clone();
-            merged.logins.extend(found.stated.logins);
+            merged.logins.extend(new_scan.stated.logins);
             if merged.names.is_empty() {
-                merged.names = found.stated.names;
+                merged.names = new_scan.stated.names;
             }
             if merged.is_within_limit() {
                 scan.stated = merged;
@@ -224,11 +224,12 @@ impl Update {
             schemas: databases.flat_map(|database| &database.schemas).map(ToString::to_string).collect(),
         };
 
-        let found = timeout(SEARCH_TIMEOUT, self.apps.instances.find_logins(key, search)).await.ok()?;
-        found
-            .inspect_err(
-                |error| tracing::info!(app = %self.app, %error, "an instance was not searched for logins"),
-            )
-            .ok()
+        match timeout(SEARCH_TIMEOUT, self.apps.instances.find_logins(key, search)).await.ok()? {
+            Ok(scan) => Some(scan),
+            Err(error) => {
+                tracing::info!(app = %self.app, %error, "an instance was not searched for logins");
+                None
+            }
+        }
     }
 }

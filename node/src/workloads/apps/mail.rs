@@ -77,12 +77,13 @@ fn age(id: MailId) -> Duration {
 
 /// Lists all queued mail, interleaved across applications.
 pub(super) fn scan(spool: &Spool) -> io::Result<Vec<MailId>> {
-    let mut all = Vec::new();
+    // Sorting by the position in each queue puts every application's first mail before any second one.
+    let mut by_position = Vec::new();
     for app in spool.apps()? {
-        all.extend(spool.list(app)?.into_iter().enumerate());
+        by_position.extend(spool.list(app)?.into_iter().enumerate());
     }
-    all.sort();
-    Ok(all.into_iter().map(|(_, id)| id).collect())
+    by_position.sort();
+    Ok(by_position.into_iter().map(|(_, id)| id).collect())
 }
 
 impl Applications {
@@ -96,16 +97,16 @@ impl Applications {
 
     /// The length of the queue, and its first mails.
     pub async fn mail_queue(&self) -> io::Result<(u64, Vec<QueuedMail>)> {
-        let all = self.with_spool(scan).await?;
+        let queue = self.with_spool(scan).await?;
         let spool = self.instances.spool();
         let failures = lock(&self.mail_failures);
-        let listed = all.iter().take(LISTED_MAX).map(|id| QueuedMail {
+        let listed = queue.iter().take(LISTED_MAX).map(|id| QueuedMail {
             app: id.app,
             queued_at: Timestamp(id.queued_at_us / 1000),
             bytes: spool.bytes(*id),
             error: failures.relay.as_ref().or(failures.mails.get(id)).map(|failure| failure.why.clone()),
         });
-        Ok((all.len() as u64, listed.collect()))
+        Ok((queue.len() as u64, listed.collect()))
     }
 }
 
@@ -144,17 +145,14 @@ impl Service for MailQueues {
         let me = self.proposer.me();
         let mut apps = BTreeSet::from_iter(self.apps.with_spool(Spool::apps).await?);
         if state.app_settings().mail.is_some() {
-            let here =
+            let local_apps =
                 state.apps().filter(|app| app.status.instances.values().any(|instance| instance.node == me));
-            apps.extend(here.map(|app| app.resource.id));
+            apps.extend(local_apps.map(|app| app.resource.id));
         }
 
         for id in apps {
-            let project = state
-                .resources
-                .get(&ResourceKey { kind: Kind::App, id })
-                .and_then(|resource| resource.project);
-            let Some(project) = project else {
+            let resource = state.resources.get(&ResourceKey { kind: Kind::App, id });
+            let Some(project) = resource.and_then(|resource| resource.project) else {
                 self.keys.remove(&id);
                 self.apps
                     .with_spool(move |spool| spool.erase(id))
@@ -164,7 +162,9 @@ impl Service for MailQueues {
             };
 
             let key = self.key(&state, KeyName { project, resource: id }).await;
-            if let Some(key) = key.filter(|key| self.keys.get(&id) != Some(key)) {
+            if let Some(key) = key
+                && self.keys.get(&id) != Some(&key)
+            {
                 self.apps
                     .with_spool(move |spool| spool.open(id, key))
                     .await
@@ -261,14 +261,14 @@ impl MailDelivery {
     }
 
     /// Lists the mails that are due. Also forgets the failures of mail that has left the queue.
-    fn due(&self, all: &[MailId]) -> Vec<MailId> {
+    fn due(&self, queue: &[MailId]) -> Vec<MailId> {
         let mut failures = lock(&self.apps.mail_failures);
-        let queued = all.iter().copied().collect::<BTreeSet<_>>();
+        let queued: BTreeSet<MailId> = queue.iter().copied().collect();
         failures.mails.retain(|id, _| queued.contains(id));
 
         let is_relay_due = failures.relay.as_ref().is_none_or(Failure::is_due);
         let is_due = |id: &MailId| is_relay_due && failures.mails.get(id).is_none_or(Failure::is_due);
-        let mut due: Vec<MailId> = all.iter().copied().filter(is_due).collect();
+        let mut due: Vec<MailId> = queue.iter().copied().filter(is_due).collect();
         // Try mails that have not failed first, so that one which breaks the connection does not block the
         // others.
         due.sort_by_key(|id| failures.mails.get(id).map(|mail| mail.retry_at));
@@ -290,14 +290,14 @@ impl Service for MailDelivery {
     }
 
     async fn reconcile(&mut self) -> Result<()> {
-        let all = self.apps.with_spool(scan).await.context("cannot read the queue")?;
+        let queue = self.apps.with_spool(scan).await.context("cannot read the queue")?;
         let relay = city_relay(&self.proposer.published.state(), &self.proposer.keyring());
-        if all.is_empty() || relay != self.relay {
+        if queue.is_empty() || relay != self.relay {
             self.relay = relay;
             *lock(&self.apps.mail_failures) = Failures::default();
         }
 
-        let due = self.due(&all);
+        let due = self.due(&queue);
         if !due.is_empty() {
             let why = Box::pin(self.deliver_all(due)).await.err().map(|error| format!("{error:#}"));
             let mut failures = lock(&self.apps.mail_failures);
@@ -309,7 +309,10 @@ impl Service for MailDelivery {
         }
 
         let minutes = STUCK_AFTER.as_secs() / 60;
-        ensure!(all.iter().all(|id| age(*id) < STUCK_AFTER), "a mail has waited for over {minutes} minutes");
+        ensure!(
+            queue.iter().all(|id| age(*id) < STUCK_AFTER),
+            "a mail has waited for over {minutes} minutes"
+        );
 
         Ok(())
     }

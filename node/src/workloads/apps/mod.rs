@@ -178,17 +178,11 @@ impl Applications {
         let disk_growth = growth::DiskGrowth::new(self.clone(), proposer.published.clone());
         core.start_service(disk_growth.warning());
         core.start_service(disk_growth);
-        core.start_service(core.power.pausing(shares::ShareProcesses::new(
-            self.clone(),
-            proposer,
-            fresh.clone(),
-        )));
 
-        core.start_service(core.power.pausing(iscsi::IscsiProcesses::new(
-            self.clone(),
-            proposer,
-            fresh.clone(),
-        )));
+        let shares = shares::ShareProcesses::new(self.clone(), proposer, fresh.clone());
+        core.start_service(core.power.pausing(shares));
+        let iscsi = iscsi::IscsiProcesses::new(self.clone(), proposer, fresh.clone());
+        core.start_service(core.power.pausing(iscsi));
 
         core.start_service(roots::RootBuilder {
             apps: self.clone(),
@@ -228,7 +222,8 @@ impl Applications {
     async fn networks_with(&self, port: ResourceId) -> io::Result<&TenantNetworks> {
         let networks =
             self.networks.as_deref().ok_or_else(|| io::Error::other("this server has no tenant networks"))?;
-        networks.await_port(port).await.map(|()| networks).map_err(io::Error::other)
+        networks.await_port(port).await.map_err(io::Error::other)?;
+        Ok(networks)
     }
 
     /// Mounts a share for a job. The service `shares` unmounts it after the lease is dropped.
@@ -278,26 +273,28 @@ impl Applications {
     /// The newest lines that match and fit a reply.
     pub async fn log(self: &Arc<Self>, owner: ResourceId, filter: LogFilter) -> Vec<LogLine> {
         let apps = self.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            let wanted = usize::try_from(filter.lines_max).unwrap_or(usize::MAX).min(LINES_SEARCHED);
-            let is_narrow = filter.source.is_some() || filter.release.is_some() || filter.epoch.is_some();
-            let all =
-                apps.instances.logs(owner, filter.since_us, if is_narrow { LINES_SEARCHED } else { wanted });
-
-            let mut bytes = 0;
-            let fits = |line: &LogLine| {
-                bytes += line.text.len() + line.source.len() + size_of::<LogLine>();
-                bytes <= LOG_BYTES_MAX
-            };
-
-            let newest =
-                all.into_iter().rev().filter(|line| filter.matches(line)).take(wanted).take_while(fits);
-            let mut lines: Vec<LogLine> = newest.collect();
-            lines.reverse();
-            lines
-        });
-
+        let read = tokio::task::spawn_blocking(move || apps.read_log(owner, &filter));
         read.await.expect("reading a log does not panic")
+    }
+
+    fn read_log(&self, owner: ResourceId, filter: &LogFilter) -> Vec<LogLine> {
+        let lines_max = usize::try_from(filter.lines_max).unwrap_or(usize::MAX).min(LINES_SEARCHED);
+        let is_narrow = filter.source.is_some() || filter.release.is_some() || filter.epoch.is_some();
+        let lines_searched = if is_narrow { LINES_SEARCHED } else { lines_max };
+        let newest_first = self.instances.logs(owner, filter.since_us, lines_searched).into_iter().rev();
+
+        let mut lines = Vec::new();
+        let mut bytes = 0;
+        for line in newest_first.filter(|line| filter.matches(line)).take(lines_max) {
+            bytes += line.text.len() + line.source.len() + size_of::<LogLine>();
+            if bytes > LOG_BYTES_MAX {
+                break;
+            }
+            lines.push(line);
+        }
+
+        lines.reverse();
+        lines
     }
 
     pub async fn backend_health(&self, pool: &str, backend: &str) -> Option<bool> {
@@ -309,21 +306,19 @@ impl Applications {
     }
 
     pub async fn traffic(&self) -> Vec<PoolTraffic> {
-        let pools = self
-            .router
-            .stats()
-            .await
-            .unwrap_or_default()
-            .pools
-            .into_iter()
-            .filter(|(name, _)| !name.starts_with("share-") && !name.starts_with("iscsi-"));
-        pools
-            .map(|(name, pool)| PoolTraffic {
-                name,
-                requests: pool.requests,
-                latency_sum_us: pool.latency_sum_us,
-            })
-            .collect()
+        let pools = self.router.stats().await.unwrap_or_default().pools;
+        let mut traffic = Vec::new();
+        for (name, pool) in pools {
+            let is_storage = name.starts_with("share-") || name.starts_with("iscsi-");
+            if !is_storage {
+                traffic.push(PoolTraffic {
+                    name,
+                    requests: pool.requests,
+                    latency_sum_us: pool.latency_sum_us,
+                });
+            }
+        }
+        traffic
     }
 
     pub async fn terminal(&self, instance: InstanceKey) -> io::Result<UnixStream> {
@@ -387,9 +382,9 @@ struct BehindGate {
 #[async_trait]
 impl Others for BehindGate {
     async fn open(&self, wanted: &str) -> io::Result<Box<dyn Stream>> {
-        match scp_router::is_peer_request(wanted) {
-            true => Ok(Box::new(scp_router::open_for_peer(&self.router, wanted).await?)),
-            false => self.databases.open(wanted).await,
+        if scp_router::is_peer_request(wanted) {
+            return Ok(Box::new(scp_router::open_for_peer(&self.router, wanted).await?));
         }
+        self.databases.open(wanted).await
     }
 }

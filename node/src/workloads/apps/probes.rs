@@ -53,7 +53,8 @@ impl Applications {
 
     pub(crate) async fn probe_application(&self, pool: &str, http: Option<&HttpCheck>) -> Result<()> {
         let Some(http) = http else { return self.open_pool(pool).await.map(drop) };
-        let status = self.get(pool, http, &Trail::new(&http.host, &http.path, Vec::new())).await?.status;
+        let trail = Trail::new(&http.host, &http.path, Vec::new());
+        let status = self.get(pool, http, &trail).await?.status;
         ensure!(
             status.as_u16() < http.failure_status_min,
             scp_model::texts::get_returned(&http.path, &status)
@@ -130,8 +131,10 @@ impl Applications {
     pub(crate) async fn visitors(&self) -> BTreeMap<String, Traffic> {
         let mut pools = Vec::from_iter(self.router.traffic().await.unwrap_or_default());
         if pools.iter().map(|(_, traffic)| traffic.records()).sum::<usize>() > TRAFFIC_RECORDS_MAX {
-            let share = TRAFFIC_RECORDS_MAX / pools.len();
-            pools.iter_mut().for_each(|(_, traffic)| traffic.shorten(share));
+            let records_per_pool = TRAFFIC_RECORDS_MAX / pools.len();
+            for (_, traffic) in &mut pools {
+                traffic.shorten(records_per_pool);
+            }
         }
 
         let mut records = 0;

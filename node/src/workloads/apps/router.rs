@@ -107,7 +107,9 @@ impl Service for RouterConfiguration {
         if freshness::is_caught_up(&self.fresh) {
             let state = self.published.state();
             let holds_address = state.apps.router_node == Some(self.me);
-            if std::mem::replace(&mut self.holds_address, holds_address) && !holds_address {
+            let has_lost_address = self.holds_address && !holds_address;
+            self.holds_address = holds_address;
+            if has_lost_address {
                 self.apps.router.finish_connections().await;
             }
 
@@ -194,20 +196,21 @@ impl RouterCertificates {
     async fn certify(&self, name: &str) -> Result<HttpsIdentity> {
         let key = HttpsKey::generate()?;
         let public_half = Bytes::copy_from_slice(key.public_half());
-        let papers = match self.issuer.has_key() {
-            true => {
-                self.issuer.certify_router(self.proposer.me(), name, &public_half).map_err(|error| error.why)
-            }
-            false => ask_voters(&self.proposer, CertifyRouter { name: name.to_owned(), public_half }).await,
+        let signed = if self.issuer.has_key() {
+            self.issuer.certify_router(self.proposer.me(), name, &public_half).map_err(|error| error.why)
+        } else {
+            ask_voters(&self.proposer, CertifyRouter { name: name.to_owned(), public_half }).await
         };
-        Ok(HttpsIdentity::new(&key, &papers.map_err(anyhow::Error::msg)?)?)
+        Ok(HttpsIdentity::new(&key, &signed.map_err(anyhow::Error::msg)?)?)
     }
 
     fn publish(&self) -> Result<()> {
         self.latest.send_replace(for_router(&self.identities));
         let stored: BTreeMap<&String, &str> =
             self.identities.iter().map(|(name, identity)| (name, identity.pem())).collect();
-        self.file.parent().map_or(Ok(()), scp_host::file::make_dir)?;
+        if let Some(dir) = self.file.parent() {
+            scp_host::file::make_dir(dir)?;
+        }
         Ok(scp_host::file::replace(&self.file, &serde_json::to_vec(&stored)?)?)
     }
 }

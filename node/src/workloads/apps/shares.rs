@@ -61,9 +61,11 @@ impl ShareProcesses {
                 return None;
             }
 
-            state.storage.volumes.get(&volume).filter(|status| status.server == Some(self.me))?;
-            let head_socket = self.apps.volumes.paths().guest_socket(volume);
+            if state.storage.volumes.get(&volume)?.server != Some(self.me) {
+                return None;
+            }
 
+            let head_socket = self.apps.volumes.paths().guest_socket(volume);
             let local_use = match (local.contains_key(&volume), mounted.contains(&volume)) {
                 (false, _) => LocalUse::None,
                 (true, true) => LocalUse::Also,
@@ -89,13 +91,12 @@ impl ShareProcesses {
     async fn serve(&self, state: &State) -> Result<()> {
         let shares = &self.apps.shares;
         let wanted = self.servers(state);
-        let left = shares
-            .served()
-            .into_iter()
-            .filter(|(volume, _)| wanted.iter().all(|mount| mount.volume != *volume));
-        let stopped = join_all(left.map(|(volume, _)| shares.stop_serving(volume)).collect::<Vec<_>>());
+        let is_wanted = |volume: ResourceId| wanted.iter().any(|server| server.volume == volume);
+        let unwanted = shares.served().into_iter().filter(|(volume, _)| !is_wanted(*volume));
+        let stopped = join_all(unwanted.map(|(volume, _)| shares.stop_serving(volume)).collect::<Vec<_>>());
         let served = join_all(wanted.iter().map(|server| shares.serve(server)).collect::<Vec<_>>());
         let (stopped, served) = tokio::join!(stopped, served);
+
         for (server, outcome) in wanted.iter().zip(&served) {
             if outcome.is_ok() {
                 scp_host::lock(&self.apps.unserved).record_success(server.volume);
@@ -120,17 +121,15 @@ impl ShareProcesses {
 
         let mut outcome = Ok(());
         for volume in mounted {
-            let done = match used.contains(&volume) {
-                true => self.apps.shares.mount(volume).await.map(drop),
-                false
-                    if self.unused_since.entry(volume).or_insert_with(Instant::now).elapsed()
-                        < UNMOUNT_AFTER =>
-                {
-                    Ok(())
-                }
-                false => self.apps.shares.unmount(volume).await,
-            };
-            outcome = outcome.and(done);
+            if used.contains(&volume) {
+                outcome = outcome.and(self.apps.shares.mount(volume).await.map(drop));
+                continue;
+            }
+
+            let unused_for = self.unused_since.entry(volume).or_insert_with(Instant::now).elapsed();
+            if unused_for >= UNMOUNT_AFTER {
+                outcome = outcome.and(self.apps.shares.unmount(volume).await);
+            }
         }
 
         outcome.context("a share's mount does not work")

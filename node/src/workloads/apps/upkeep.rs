@@ -123,7 +123,9 @@ impl Service for Upkeep {
             return Ok(());
         }
 
-        if self.cleaned_at.replace(Instant::now()).is_none() {
+        let is_first_cleanup = self.cleaned_at.is_none();
+        self.cleaned_at = Some(Instant::now());
+        if is_first_cleanup {
             self.connect_starting(&state).await?;
         }
 
@@ -136,15 +138,18 @@ impl Service for Upkeep {
         let apps = self.apps.clone();
 
         let packages_changed_at = packages_changed_at();
-        let has_new_packages =
-            std::mem::replace(&mut self.packages_changed_at, packages_changed_at) != packages_changed_at;
+        let has_new_packages = self.packages_changed_at != packages_changed_at;
+        self.packages_changed_at = packages_changed_at;
+
         let cleaned = tokio::task::spawn_blocking(move || {
             let mut support = find_support();
             if has_new_packages || !apps.support().outdated.is_empty() {
                 support.outdated = apps.instances.outdated().unwrap_or_default();
             }
             *apps.support.lock().unwrap_or_else(PoisonError::into_inner) = support;
-            apps.instances.retain(&owners, &(&archives | &apps.kept_roots(&state)))
+
+            let archives_and_roots = &archives | &apps.kept_roots(&state);
+            apps.instances.retain(&owners, &archives_and_roots)
         });
         cleaned.await?.context("what deleted applications have left cannot be removed")
     }

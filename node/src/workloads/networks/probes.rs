@@ -62,15 +62,19 @@ impl NetworkProbes {
     fn report_uplinks(&self, uplinks: &[Uplink], verdicts: &[Option<UplinkState>]) {
         let state = self.proposer.published.state();
         let Some(node) = state.nodes.get(&self.proposer.me()) else { return };
-        let found = state.each::<ExternalNetwork>().filter_map(|(resource, external)| {
-            let verdict =
-                uplinks.iter().position(|uplink| uplink.range == external.range).and_then(|at| verdicts[at]);
-            Some((resource.id, verdict.or(node.uplinks.get(&resource.id).copied())?))
-        });
 
-        let found: BTreeMap<_, _> = found.collect();
-        if found != node.uplinks {
-            report(&self.proposer, Report::Uplinks(found));
+        let mut current = BTreeMap::new();
+        for (resource, external) in state.each::<ExternalNetwork>() {
+            let position = uplinks.iter().position(|uplink| uplink.range == external.range);
+            let probed = position.and_then(|position| verdicts[position]);
+            let reported = node.uplinks.get(&resource.id).copied();
+            if let Some(verdict) = probed.or(reported) {
+                current.insert(resource.id, verdict);
+            }
+        }
+
+        if current != node.uplinks {
+            report(&self.proposer, Report::Uplinks(current));
         }
     }
 }
@@ -103,14 +107,17 @@ impl TenantNetworks {
         let fault = published.and_then(|published| {
             let state = published.state();
             let me = state.nodes.values().find(|node| node.profile.mesh_address.ip() == self.own_address)?;
-            state.uplink_fault(me.id, external.or(state.app_settings().address.map(|(network, _)| network))?)
+            let network = external.or(state.app_settings().address.map(|(network, _)| network))?;
+            state.uplink_fault(me.id, network)
         });
 
-        match fault {
-            Some(_) => Err(texts::uplink_server_down()),
-            None if self.driver.holds(address) => Ok(()),
-            None => Err(texts::server_has_not_configured_or()),
+        if fault.is_some() {
+            return Err(texts::uplink_server_down());
         }
+        if !self.driver.holds(address) {
+            return Err(texts::server_has_not_configured_or());
+        }
+        Ok(())
     }
 
     /// The paths that the last probes found blocked.

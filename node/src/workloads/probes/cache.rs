@@ -72,15 +72,18 @@ impl ProbeCache {
         if let Some(run) = runs.get(target).filter(|run| run.satisfies(recency)) {
             return run.clone();
         }
+
         let now = Instant::now();
         runs.retain(|_, run| now - run.started_at < SUCCESS_VALID_FOR + TIMEOUT);
         let last = runs.get(target).and_then(|run| run.end.borrow().clone());
+
         let (sender, end) = watch::channel(None);
-        let late = unanswered(target, TIMEOUT);
+        let timed_out = unanswered(target, TIMEOUT);
         tokio::spawn(async move {
-            let outcome = timeout(TIMEOUT, probe).await.unwrap_or(late);
+            let outcome = timeout(TIMEOUT, probe).await.unwrap_or(timed_out);
             sender.send_replace(Some((Instant::now(), outcome)));
         });
+
         let last_failure = last.map(|(_, outcome)| outcome).filter(is_failure);
         let run = Run { started_at: now, end, last_failure };
         runs.insert(target.clone(), run.clone());

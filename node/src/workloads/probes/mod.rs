@@ -31,11 +31,11 @@ pub(crate) async fn answer(
 ) -> Vec<Outcome> {
     let outcomes = request.targets.iter().map(|target| {
         let engines = engines.clone();
-        let own = target.clone();
+        let owned_target = target.clone();
         let reached = cache.reached.clone();
         let bound = bound_logins(state, target);
         let probe = async move {
-            run(&engines, &reached, own, &bound)
+            run(&engines, &reached, owned_target, &bound)
                 .await
                 .unwrap_or_else(|error| Outcome::Failed(explained(&error)))
         };

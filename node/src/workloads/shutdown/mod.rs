@@ -110,8 +110,13 @@ impl Shutdown {
     /// they keep running.
     pub async fn before_exit(&self) {
         if system_state().await.is_some_and(|state| state == "stopping") {
-            self.order
-                .send_if_modified(|order| order.is_none() && order.replace(ShutdownScope::Server).is_none());
+            self.order.send_if_modified(|order| {
+                let is_first = order.is_none();
+                if is_first {
+                    *order = Some(ShutdownScope::Server);
+                }
+                is_first
+            });
             let _ = timeout(ALONE_WITHIN, self.stage().wait_for(|stage| *stage == Stage::Stopped)).await;
         }
     }
@@ -125,8 +130,8 @@ impl Shutdown {
             let execute = async {
                 match order {
                     None => std::future::pending().await,
-                    Some(ShutdownScope::City { deadline }) => self.with_city(&node, deadline).await,
-                    Some(ShutdownScope::Server) => self.alone(&node).await,
+                    Some(ShutdownScope::City { deadline }) => self.shut_down_with_city(&node, deadline).await,
+                    Some(ShutdownScope::Server) => self.shut_down_alone(&node).await,
                 }
                 sleep(RESUME_AFTER).await;
                 tracing::warn!("the server is still on after its shutdown; its workloads start again");
@@ -149,7 +154,7 @@ impl Shutdown {
         self.stage.send_modify(|known| *known = stage.max(*known));
     }
 
-    async fn with_city(&self, node: &steps::Node, deadline: Instant) {
+    async fn shut_down_with_city(&self, node: &steps::Node, deadline: Instant) {
         let start = Instant::now();
         let after = |part| start + (deadline - start).mul_f64(part);
         self.enter(Stage::Guests);
@@ -160,11 +165,11 @@ impl Shutdown {
         };
 
         let others = wait_for_others(&node.proposer, Stage::GuestsStopped, deadline);
-        within(after(BEFORE_STORAGE_PART), async { tokio::join!(guests, others) }).await;
+        run_until(after(BEFORE_STORAGE_PART), async { tokio::join!(guests, others) }).await;
         self.enter(Stage::Storage);
-        within(deadline, node.stop_storage()).await;
+        run_until(deadline, node.stop_storage()).await;
         self.enter(Stage::Stopped);
-        within(deadline, wait_for_others(&node.proposer, Stage::Stopped, deadline)).await;
+        run_until(deadline, wait_for_others(&node.proposer, Stage::Stopped, deadline)).await;
 
         // Wait a little, so that the other nodes can still read our final stage.
         sleep_until(deadline.min(Instant::now() + 2 * POLL_INTERVAL)).await;
@@ -176,14 +181,14 @@ impl Shutdown {
 
     /// Shuts down only this node. Applications keep serving until the VMs have stopped, because their
     /// instances are replaced elsewhere only once the node is down.
-    async fn alone(&self, node: &steps::Node) {
+    async fn shut_down_alone(&self, node: &steps::Node) {
         let start = Instant::now();
         let after = |part| start + ALONE_WITHIN.mul_f64(part);
         self.enter(Stage::Guests);
-        within(after(BEFORE_STORAGE_PART), node.stop_guests(after(GUESTS_PART))).await;
-        within(after(BEFORE_STORAGE_PART), node.stop_instances()).await;
+        run_until(after(BEFORE_STORAGE_PART), node.stop_guests(after(GUESTS_PART))).await;
+        run_until(after(BEFORE_STORAGE_PART), node.stop_instances()).await;
         self.enter(Stage::Storage);
-        within(Instant::now() + ALONE_STORAGE_WITHIN, node.stop_storage()).await;
+        run_until(Instant::now() + ALONE_STORAGE_WITHIN, node.stop_storage()).await;
         self.enter(Stage::Stopped);
     }
 
@@ -200,7 +205,7 @@ async fn system_state() -> Option<String> {
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-async fn within<T>(deadline: Instant, step: impl Future<Output = T>) {
+async fn run_until<T>(deadline: Instant, step: impl Future<Output = T>) {
     if timeout_at(deadline, step).await.is_err() {
         tracing::warn!("a step of the shutdown has run out of time");
     }

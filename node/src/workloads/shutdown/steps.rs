@@ -44,19 +44,20 @@ impl Node {
     pub(super) async fn stop_guests(&self, deadline: Instant) {
         for pass in 0..GUEST_PASSES_MAX {
             let state = self.proposer.published.state();
-            let stop = |fact| match fact {
-                Fact::Vm(running) if matches!(running.run, RunState::Running | RunState::Paused) => {
-                    let grace_ms =
-                        ms_until(deadline).min(1000 * u64::from(state.shutdown_timeout_s(running.vm)));
-                    Some(Op::StopVm {
-                        vm: running.vm,
-                        epoch: running.epoch,
-                        generation: running.generation,
-                        grace_ms,
-                        reaction_ms: None,
-                    })
+            let stop = |fact: Fact| {
+                let Fact::Vm(guest) = fact else { return None };
+                if !matches!(guest.run, RunState::Running | RunState::Paused) {
+                    return None;
                 }
-                _ => None,
+
+                let timeout_ms = 1000 * u64::from(state.shutdown_timeout_s(guest.vm));
+                Some(Op::StopVm {
+                    vm: guest.vm,
+                    epoch: guest.epoch,
+                    generation: guest.generation,
+                    grace_ms: ms_until(deadline).min(timeout_ms),
+                    reaction_ms: None,
+                })
             };
 
             if let Ok(facts) = self.engines.hypervisor.observe().await {
@@ -99,15 +100,16 @@ impl Node {
     async fn running_instances(&self) -> Vec<InstanceKey> {
         let Some(apps) = self.engines.apps.clone() else { return Vec::new() };
         let facts = InstanceDriver(apps).observe().await.unwrap_or_default();
-        let running = facts.into_iter().filter_map(|fact| match fact {
-            Fact::Instance(instance)
-                if !matches!(instance.run, InstanceRun::Succeeded | InstanceRun::Failed { .. }) =>
+
+        let mut running = Vec::new();
+        for fact in facts {
+            if let Fact::Instance(instance) = fact
+                && !matches!(instance.run, InstanceRun::Succeeded | InstanceRun::Failed { .. })
             {
-                Some(instance.key)
+                running.push(instance.key);
             }
-            _ => None,
-        });
-        running.collect()
+        }
+        running
     }
 
     /// Stops storage. Closing a head first stops its share or iSCSI target, and leaves its replicas

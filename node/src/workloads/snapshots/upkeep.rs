@@ -95,7 +95,9 @@ impl Service for SnapshotUpkeep {
         self.tasks.retain(|task, _| due.contains(task));
 
         for task in due {
-            self.tasks.entry(task).or_insert_with(|| start(self.snapshots.clone(), self.live.clone(), task));
+            self.tasks
+                .entry(task)
+                .or_insert_with(|| start_task(self.snapshots.clone(), self.live.clone(), task));
         }
 
         if Instant::now() >= self.replicas_due {
@@ -112,8 +114,11 @@ impl Service for SnapshotUpkeep {
             }
         }
 
-        let error = self.tasks.values().find_map(|task| task.error.borrow().clone());
-        error.or_else(|| self.replicas_error.clone()).map_or(Ok(()), |error| Err(anyhow!(error)))
+        let task_error = self.tasks.values().find_map(|task| task.error.borrow().clone());
+        match task_error.or_else(|| self.replicas_error.clone()) {
+            Some(error) => Err(anyhow!(error)),
+            None => Ok(()),
+        }
     }
 
     async fn wait(&mut self) {
@@ -138,18 +143,18 @@ fn tasks_due(state: &State, me: NodeId) -> Vec<Task> {
             }));
         }
 
-        let copied =
-            status.snapshots.iter().filter(|snapshot| state.snapshot_copier(status, snapshot) == Some(me));
-        due.extend(
-            copied.filter_map(|snapshot| {
-                Some(Task::Copy { volume, id: snapshot.id, image: snapshot.image()? })
-            }),
-        );
+        for snapshot in &status.snapshots {
+            if state.snapshot_copier(status, snapshot) == Some(me)
+                && let Some(image) = snapshot.image()
+            {
+                due.push(Task::Copy { volume, id: snapshot.id, image });
+            }
+        }
     }
     due
 }
 
-fn start(snapshots: Arc<Snapshots>, live: LiveNodes, task: Task) -> Running {
+fn start_task(snapshots: Arc<Snapshots>, live: LiveNodes, task: Task) -> Running {
     let stop = CancellationToken::new();
     let (errors, error) = watch::channel(None);
     tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
@@ -215,6 +220,7 @@ impl Snapshots {
                 .find(|snapshot| snapshot.id == id.0.as_u128() && snapshot.state == SnapshotState::Complete);
             let is_held = complete.is_some();
 
+            // Only the first holder reports the size, and only after it has changed by more than an eighth.
             if let Some(saved_mib) = complete.map(|snapshot| snapshot.saved_bytes.div_ceil(1 << 20))
                 && snapshot.holders.first() == Some(&me)
                 && saved_mib.abs_diff(snapshot.saved_mib) > snapshot.saved_mib / 8

@@ -91,9 +91,11 @@ impl DiskAccounts {
         for disk in added {
             // A disk that cannot be read takes no backups, and has its own warning.
             let projects = self.raised_on(disk, &state, &owners).unwrap_or_default();
-            let writers =
-                owners.iter().filter_map(|(id, project)| Some(((disk.id, *id), *projects.get(project)?)));
-            raised_on_added.extend(writers);
+            for (id, project) in &owners {
+                if let Some(bytes) = projects.get(project) {
+                    raised_on_added.insert((disk.id, *id), *bytes);
+                }
+            }
         }
         Ok(Reserves { size_bytes, raised, raised_on_added })
     }

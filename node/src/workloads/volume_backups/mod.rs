@@ -123,12 +123,11 @@ impl VolumeBackups {
         }
 
         let now = self.proposer.clock.now();
-        let all = state
-            .schedules_to_run(self.me(), now)
-            .filter(|(_, schedule)| !running.contains(&schedule.repository));
         let mut by_repository = BTreeMap::<Digest, Vec<ResourceId>>::new();
-        for (resource, schedule) in all {
-            by_repository.entry(schedule.repository).or_default().push(resource.id);
+        for (resource, schedule) in state.schedules_to_run(self.me(), now) {
+            if !running.contains(&schedule.repository) {
+                by_repository.entry(schedule.repository).or_default().push(resource.id);
+            }
         }
 
         by_repository
@@ -153,8 +152,8 @@ impl VolumeBackups {
     }
 
     async fn run(&self, id: ResourceId) {
-        let Some((resource, schedule)) =
-            find(&self.proposer.published.state(), id).map(|(a, b)| (a.clone(), b.clone()))
+        let Some((resource, schedule)) = find(&self.proposer.published.state(), id)
+            .map(|(resource, schedule)| (resource.clone(), schedule.clone()))
         else {
             return;
         };
@@ -169,14 +168,14 @@ impl VolumeBackups {
         let is_locked =
             matches!(keys::of_schedule(&self.keys, &resource, &schedule), Err(keys::Unavailable::Locked(_)));
 
-        let found = Progress::default().watch(None, repository::look(&schedule.folder)).await;
-        if let Err(error) = &found
+        let in_folder = Progress::default().watch(None, repository::look(&schedule.folder)).await;
+        if let Err(error) = &in_folder
             && !self.is_used_elsewhere(schedule.repository)
         {
             self.fail_due(id, &error.to_string()).await;
         }
 
-        let is_here = found.ok().flatten().flatten() == Some(schedule.repository);
+        let is_here = in_folder.ok().flatten().flatten() == Some(schedule.repository);
         if !is_here || is_locked || self.is_used_elsewhere(schedule.repository) {
             // If the schedule still names this node as running it, from before a restart, clear that. It
             // would keep the other servers from running backups in the folder.
@@ -187,7 +186,8 @@ impl VolumeBackups {
         }
 
         let run = BackupRun { node: self.me(), since: self.proposer.clock.now() };
-        if !self.record_change(id, |schedule| schedule.run = Some(run)).await {
+        let is_claimed = self.record_change(id, |schedule| schedule.run = Some(run)).await;
+        if !is_claimed {
             return;
         }
 
@@ -225,8 +225,10 @@ impl VolumeBackups {
 
         let mut by_vm = BTreeMap::<Option<VmId>, Vec<Due>>::new();
         for DueBackup { resource, volume } in state.backups_due(resource, schedule, now) {
-            let due = to_save(&state, resource, volume, now).map(|volume| Due { volume, captured: None });
-            by_vm.entry(volume.vm).or_default().extend(due);
+            let group = by_vm.entry(volume.vm).or_default();
+            if let Some(volume) = to_save(&state, resource, volume, now) {
+                group.push(Due { volume, captured: None });
+            }
         }
 
         for (vm, mut group) in by_vm {
@@ -270,12 +272,12 @@ impl VolumeBackups {
             return;
         }
 
-        let noted = |schedule: &mut BackupSchedule| {
+        let change_record = |schedule: &mut BackupSchedule| {
             for volume in volumes {
-                of(schedule, *volume).failure = Some(failure.clone());
+                backups_of(schedule, *volume).failure = Some(failure.clone());
             }
         };
-        self.record_change(id, noted).await;
+        self.record_change(id, change_record).await;
     }
 
     /// Captures the volumes of a VM at the same instant, if possible.
@@ -317,13 +319,13 @@ impl VolumeBackups {
                 self.note_failure(id, &[volume], failure(now, &why)).await;
             }
             Ok(last) => {
-                let noted = |schedule: &mut BackupSchedule| {
-                    let known = of(schedule, volume);
+                let change_record = |schedule: &mut BackupSchedule| {
+                    let known = backups_of(schedule, volume);
                     known.last = Some(last);
                     known.failure = None;
                     known.checked_at = Some(now);
                 };
-                self.record_change(id, noted).await;
+                self.record_change(id, change_record).await;
             }
         }
 
@@ -379,7 +381,8 @@ impl VolumeBackups {
             let is_gone = state.spec_of::<Volume>(volume).is_none();
             let may_age = is_gone && !state.may_be_only_copy(saved);
             let ages_at = if may_age { Some(self.proposer.clock.now()) } else { None };
-            if repository.forget(id, volume, schedule.every, schedule.keep, ages_at).await? == 0 && is_gone {
+            let remaining = repository.forget(id, volume, schedule.every, schedule.keep, ages_at).await?;
+            if remaining == 0 && is_gone {
                 self.record_change(id, |schedule| drop(schedule.volumes.remove(&volume))).await;
             }
         }
@@ -437,7 +440,7 @@ fn is_up(state: &State, node: NodeId) -> bool {
     state.nodes.get(&node).is_some_and(|node| node.is_up())
 }
 
-fn of(schedule: &mut BackupSchedule, volume: ResourceId) -> &mut OfVolume {
+fn backups_of(schedule: &mut BackupSchedule, volume: ResourceId) -> &mut OfVolume {
     schedule.volumes.entry(volume).or_default()
 }
 

@@ -56,9 +56,6 @@ pub struct Testbed {
     pub delays: BTreeMap<String, Delay>,
 }
 
-/// The former name of [`Testbed`].
-pub type City = Testbed;
-
 impl Deref for Testbed {
     type Target = scp_servers::City;
 
@@ -389,11 +386,6 @@ pub fn describe_error(error: &ClientError) -> String {
         Some(problem) => format!("{} ({}): {}", problem.code, problem.status, problem.detail),
         None => error.to_string(),
     }
-}
-
-/// The former name of [`describe_error`].
-pub fn tell(error: &ClientError) -> String {
-    describe_error(error)
 }
 
 #[cfg(test)]

@@ -113,9 +113,6 @@ pub struct SimulatedCity {
     runs_seen: u64,
 }
 
-/// The former name of [`SimulatedCity`].
-pub type City = SimulatedCity;
-
 impl SimulatedCity {
     /// Creates a city whose servers store their keys in the directory `scratch`.
     pub fn new(settings: &Settings, scratch: &Path) -> Self {

@@ -77,11 +77,6 @@ impl Trace {
         self.mixed(Line { at_ms, who: who.into(), what: what.into() });
     }
 
-    /// The former name of [`Self::digest_line`].
-    pub fn told(&mut self, at_ms: u64, who: impl Into<String>, what: impl Into<String>) {
-        self.digest_line(at_ms, who, what);
-    }
-
     /// Passes an event to the recorder, without affecting the digest.
     pub fn record(&mut self, at_us: u64, what: impl FnOnce() -> What) {
         if let Some(recorder) = &mut self.recorder {

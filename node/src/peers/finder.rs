@@ -94,11 +94,6 @@ impl Finder {
         self.mesh.set_address(node, Some(address));
     }
 
-    /// The former name of [`Self::set_address`].
-    pub fn tell(&self, node: NodeId, address: SocketAddr) {
-        self.set_address(node, address);
-    }
-
     /// Creates the service. `own` is the address at which this server listens.
     pub fn service(self: Arc<Self>, own: IpAddr) -> PeerAddresses {
         PeerAddresses { finder: self, own, had_address_at: Instant::now(), turns: BTreeMap::new() }

@@ -47,11 +47,6 @@ pub fn encode_free_space(free: &BTreeMap<DiskId, u64>) -> String {
     text
 }
 
-/// The former name of [`encode_free_space`].
-pub fn disks_told(free: &BTreeMap<DiskId, u64>) -> String {
-    encode_free_space(free)
-}
-
 fn decode_free_space(text: &str) -> BTreeMap<u32, u64> {
     let parse_entry = |word: &str| {
         let (disk, mib) = word.split_once(':')?;

@@ -94,9 +94,6 @@ pub enum Executor {
     Task(Gate),
 }
 
-/// The former name of [`Executor`].
-pub use Executor as Place;
-
 impl fmt::Debug for Executor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

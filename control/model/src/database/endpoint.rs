@@ -85,6 +85,3 @@ pub struct NodeAddress {
     pub node: NodeId,
     pub address: IpAddr,
 }
-
-/// The former name of [`NodeAddress`].
-pub type Place = NodeAddress;

@@ -44,9 +44,6 @@ pub struct ReplicationSpec<'a> {
     pub may_be_alone: bool,
 }
 
-/// The former name of [`ReplicationSpec`].
-pub type Wanted<'a> = ReplicationSpec<'a>;
-
 /// The replication status from one poll of the primary's engine.
 #[derive(Debug, Clone, Default)]
 pub struct Look {
@@ -162,11 +159,6 @@ impl Followers {
     pub fn record_applied(&mut self, asked: Asked, now: Timestamp) {
         self.asked = Some((asked, now));
         self.settled_at = None;
-    }
-
-    /// The former name of [`Self::record_applied`].
-    pub fn told(&mut self, asked: Asked, now: Timestamp) {
-        self.record_applied(asked, now);
     }
 
     /// The status to report to the city now.

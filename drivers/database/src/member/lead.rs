@@ -74,7 +74,7 @@ impl RunningMember {
         let followers = self.followers(engine);
         if let Some(asked) = followers.ask(wanted, &look) {
             engine.ask(if scp_mutant::on("replicas-not-awaited") { &Asked::Nobody } else { &asked }).await?;
-            followers.told(asked, look.now);
+            followers.record_applied(asked, look.now);
         }
 
         let News { level, lost } = followers.news(wanted, &look);

@@ -176,7 +176,7 @@ fn series_of(kind: HistoryKind) -> &'static [Series] {
 }
 
 impl Merge {
-    fn of(self, values: impl Iterator<Item = f32>) -> Option<f32> {
+    fn combine(self, values: impl Iterator<Item = f32>) -> Option<f32> {
         let mut count: f32 = 0.0;
         let mut sum: f32 = 0.0;
         let mut max: f32 = 0.0;
@@ -200,23 +200,35 @@ impl Merge {
 /// Merges the rows of all nodes into series of `steps` time steps.
 pub fn merge(kind: HistoryKind, nodes: &[Vec<Row>], steps: usize) -> Vec<HistorySeries> {
     let measures = measures(kind);
-    let column =
+    let column_of =
         |name| measures.iter().position(|measure| measure.name == name).expect("a series names a measure");
-    let merged = |&(name, unit, measure, divisor): &Series| {
-        let measure = column(measure);
-        let divisor = divisor.map(column);
-        let scale = if unit == HistoryUnit::Percent { 100.0 } else { 1.0 };
-        let value = |step: usize| {
-            let known = |row: &Row, column: usize| row.get(column).copied().flatten();
-            // Use only nodes that have both the numerator and the denominator of a ratio.
-            let rows =
-                nodes.iter().filter_map(|rows| rows.get(step)).filter(|row| known(row, measure).is_some());
-            let of =
-                |column: usize| measures[column].merge.of(rows.clone().filter_map(|row| known(row, column)));
-            Some(scale * of(measure)? / divisor.map_or(Some(1.0), of)?).filter(|value| value.is_finite())
-        };
-        HistorySeries { name: name.into(), unit, values: (0..steps).map(value).collect() }
-    };
 
-    series_of(kind).iter().map(merged).collect()
+    let mut series = Vec::new();
+    for &(name, unit, measure, divisor) in series_of(kind) {
+        let measure = column_of(measure);
+        let divisor = divisor.map(column_of);
+        let scale: f32 = if unit == HistoryUnit::Percent { 100.0 } else { 1.0 };
+
+        let value_at = |step: usize| {
+            let rows = nodes.iter().filter_map(|rows| rows.get(step));
+            // Use only nodes that have both the numerator and the denominator of a ratio.
+            let rows = rows.filter(|row| cell(row, measure).is_some());
+            let merge_column = |column: usize| {
+                let values = rows.clone().filter_map(|row| cell(row, column));
+                measures[column].merge.combine(values)
+            };
+
+            let numerator = merge_column(measure)?;
+            let denominator = divisor.map_or(Some(1.0), merge_column)?;
+            let value = scale * numerator / denominator;
+            value.is_finite().then_some(value)
+        };
+        series.push(HistorySeries { name: name.into(), unit, values: (0..steps).map(value_at).collect() });
+    }
+    series
+}
+
+/// A row's value in a column; `None` if it is unknown, or if the row is shorter.
+fn cell(row: &[Option<f32>], column: usize) -> Option<f32> {
+    row.get(column).copied().flatten()
 }

@@ -144,6 +144,7 @@ macro_rules! requests {
                     fn visit_seq<A: ::serde::de::SeqAccess<'de>>(self, mut seq: A) -> Result<$list, A::Error> {
                         let unknown = || ::serde::de::Error::custom("this release does not know the request");
                         let mut tag: Vec<u32> = Vec::new();
+                        // Read one more number for as long as the numbers so far are the start of a known tag.
                         while $list::TAGS.iter().any(|known| known.starts_with(&tag)) {
                             tag.push(seq.next_element()?.ok_or_else(unknown)?);
                             match tag[..] {
@@ -155,6 +156,7 @@ macro_rules! requests {
                     }
                 }
 
+                // The longest request has three elements: two numbers of a tag, and its fields.
                 deserializer.deserialize_tuple(3, Tagged)
             }
         }

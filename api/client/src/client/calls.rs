@@ -23,18 +23,18 @@ use crate::{
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Fetches all pages of a list: `collect(ListQuery::default(), |query| client.list_vms(query)).await`.
-pub async fn collect<T, F, Answer>(mut query: ListQuery, mut page: F) -> Result<Vec<T>>
+pub async fn collect<T, F, Answer>(mut query: ListQuery, mut fetch_page: F) -> Result<Vec<T>>
 where
     F: FnMut(ListQuery) -> Answer,
     Answer: Future<Output = Result<List<T>>>,
 {
-    let mut all = Vec::new();
+    let mut collected = Vec::new();
     loop {
-        let List { items, next_page_token } = page(query.clone()).await?;
-        all.extend(items);
+        let List { items, next_page_token } = fetch_page(query.clone()).await?;
+        collected.extend(items);
         match next_page_token {
             Some(token) => query.page_token = Some(token),
-            None => return Ok(all),
+            None => return Ok(collected),
         }
     }
 }

@@ -50,15 +50,17 @@ impl Console {
     /// Copies bytes between the console and `stream`, in both directions, until one side closes.
     pub async fn carry(self, stream: impl AsyncRead + AsyncWrite) -> Result<()> {
         let Self { mut input, mut output } = self;
-        let (mut from, mut to) = tokio::io::split(stream);
+        let (mut reader, mut writer) = tokio::io::split(stream);
         let mut buffer = vec![0u8; READ_BYTES];
         loop {
             tokio::select! {
-                received = output.receive() => match received? {
-                    Some(bytes) => if to.write_all(&bytes).await.is_err() { return Ok(()) },
-                    None => return Ok(()),
-                },
-                read = from.read(&mut buffer) => match read {
+                received = output.receive() => {
+                    let Some(bytes) = received? else { return Ok(()) };
+                    if writer.write_all(&bytes).await.is_err() {
+                        return Ok(());
+                    }
+                }
+                read = reader.read(&mut buffer) => match read {
                     Ok(count @ 1..) => input.send(Bytes::copy_from_slice(&buffer[..count])).await?,
                     Ok(0) | Err(_) => return input.close().await,
                 },
@@ -107,37 +109,38 @@ fn lost(error: tungstenite::Error) -> ClientError {
 impl Client {
     /// Opens the serial console of a VM, through whichever node answers first.
     pub async fn console(&self, vm: &str, project: Option<&str>) -> Result<Console> {
-        self.socket(routes::open::call(vm).within(project)).await
+        self.open_on_any_node(routes::open::call(vm).within(project)).await
     }
 
     /// Opens the screen of a VM: a connection to its VNC server.
     pub async fn screen(&self, vm: &str, project: Option<&str>) -> Result<Console> {
-        self.socket(routes::screen::call(vm).within(project)).await
+        self.open_on_any_node(routes::screen::call(vm).within(project)).await
     }
 
     /// Opens a TCP connection to a port of a VM, bypassing its security groups. Closing the input ends the connection.
     pub async fn connect(&self, vm: &str, port: u16, project: Option<&str>) -> Result<Console> {
         let query = ConnectQuery { port, project: project.map(Into::into) };
-        self.socket(routes::connect_vm::call(vm).query(&query)).await
+        self.open_on_any_node(routes::connect_vm::call(vm).query(&query)).await
     }
 
     /// Opens a connection to a database's primary, which carries the engine's wire protocol. Waits if a primary is being elected.
     pub async fn connect_database(&self, database: &str, project: Option<&str>) -> Result<Console> {
-        self.socket(routes::connect_database::call(database).within(project)).await
+        self.open_on_any_node(routes::connect_database::call(database).within(project)).await
     }
 
     /// Opens a connection to a database for loading a dump. Unlike an ordinary connection, it is not audited as a data export.
     pub async fn connect_for_import(&self, database: &str) -> Result<Console> {
         let query = vec![("import".to_owned(), "true".to_owned())];
-        self.socket(routes::connect_database::call(database).pairs(query)).await
+        self.open_on_any_node(routes::connect_database::call(database).pairs(query)).await
     }
 
     /// Attaches to the terminal of a task that is waiting for a client.
     pub async fn task_terminal(&self, app: &str, project: Option<&str>, task: u64) -> Result<Console> {
-        self.socket(routes::task_terminal::call(app, task).within(project)).await
+        self.open_on_any_node(routes::task_terminal::call(app, task).within(project)).await
     }
 
-    async fn socket(&self, call: Call) -> Result<Console> {
+    /// Tries each node in turn, until one is reachable.
+    async fn open_on_any_node(&self, call: Call) -> Result<Console> {
         let mut tried = Vec::new();
         for round in 0..self.address_count() {
             match timeout(self.deadline, self.open_socket(&call, round)).await {
@@ -164,11 +167,14 @@ impl Client {
             Door::Unix { .. } => url.as_str().replacen("http:", "ws:", 1),
         };
 
-        let bad = |why: String| ClientError::Config { why };
-        let mut request: Request<()> = url.into_client_request().map_err(|error| bad(error.to_string()))?;
+        let config_error = |why: String| ClientError::Config { why };
+        let mut request: Request<()> =
+            url.into_client_request().map_err(|error| config_error(error.to_string()))?;
         if let Some(token) = &self.token {
             let value = HeaderValue::from_str(&format!("Bearer {token}"));
-            request.headers_mut().insert(AUTHORIZATION, value.map_err(|error| bad(error.to_string()))?);
+            request
+                .headers_mut()
+                .insert(AUTHORIZATION, value.map_err(|error| config_error(error.to_string()))?);
         }
         if self.consistency == Consistency::Stale {
             request.headers_mut().insert(v1::CONSISTENCY, HeaderValue::from_static("stale"));

@@ -81,18 +81,23 @@ impl Client {
 
     /// Waits for an operation to end, and returns it or its error. If the wait itself fails, the operation may still run.
     pub async fn wait_for_operation(&self, mut operation: Operation) -> Result<Operation> {
-        let mut pause = None;
+        let mut last_pause = None;
         let mut available_at = Instant::now();
         loop {
-            self.observer.iter().for_each(|observer| observer(&operation));
+            if let Some(observer) = &self.observer {
+                observer(&operation);
+            }
             if operation.phase != OperationPhase::Running {
-                return operation
-                    .error
-                    .take()
-                    .map_or(Ok(operation), |error| Err(ClientError::Problem(Box::new(error))));
+                return match operation.error.take() {
+                    Some(error) => Err(ClientError::Problem(Box::new(error))),
+                    None => Ok(operation),
+                };
             }
 
-            sleep(*pause.insert(POLL.after(pause))).await;
+            let pause = POLL.after(last_pause);
+            last_pause = Some(pause);
+            sleep(pause).await;
+
             let obstacle = match self.get_operation(&operation.id).await {
                 Ok(current) => {
                     operation = current;
@@ -101,12 +106,13 @@ impl Client {
                 Err(error) => Some(error),
             };
 
-            match obstacle {
-                None => available_at = Instant::now(),
-                Some(error)
-                    if error.is_transient()
-                        && available_at.elapsed() / UNAVAILABLE_DEADLINES < self.deadline => {}
-                Some(error) => return Err(error),
+            let Some(error) = obstacle else {
+                available_at = Instant::now();
+                continue;
+            };
+            let is_overdue = available_at.elapsed() / UNAVAILABLE_DEADLINES >= self.deadline;
+            if !error.is_transient() || is_overdue {
+                return Err(error);
             }
         }
     }

@@ -74,10 +74,10 @@ impl Piece {
     }
 
     /// Fails if the file has changed since the upload started, which invalidates the data already read.
-    fn check(&self) -> io::Result<()> {
+    fn check_unchanged(&self) -> io::Result<()> {
         let now = std::fs::metadata(&self.file)?;
-        let of = |meta: &Metadata| (meta.len(), meta.modified().ok());
-        if of(&now) == of(&self.before) {
+        let version = |meta: &Metadata| (meta.len(), meta.modified().ok());
+        if version(&now) == version(&self.before) {
             return Ok(());
         }
 
@@ -88,27 +88,34 @@ impl Piece {
 }
 
 /// Builds a request body that starts at offset `sent`, and advances `sent` as it is read.
-fn body(pieces: &[Piece], sent: Arc<AtomicU64>, progress: Progress) -> Body {
-    let all = pieces.to_vec();
+fn build_body(pieces: &[Piece], sent: Arc<AtomicU64>, progress: Progress) -> Body {
     let total = pieces.iter().map(Piece::length).sum();
-    let mut rest = all.clone();
-    let mut skip = sent.load(Ordering::Relaxed);
-    progress(skip, total);
+    let offset = sent.load(Ordering::Relaxed);
+    progress(offset, total);
 
-    for piece in &mut rest {
-        let skipped = skip.min(piece.length());
-        piece.range.start += skipped;
-        skip -= skipped;
-    }
-
-    Body::wrap_stream(stream::iter(rest).then(Piece::read).try_flatten().and_then(move |chunk| {
-        let sent = sent.fetch_add(chunk.len() as u64, Ordering::Relaxed) + chunk.len() as u64;
+    let chunks = stream::iter(skip_bytes(pieces, offset)).then(Piece::read).try_flatten();
+    let pieces = pieces.to_vec();
+    Body::wrap_stream(chunks.and_then(move |chunk| {
+        let length = chunk.len() as u64;
+        let sent = sent.fetch_add(length, Ordering::Relaxed) + length;
         progress(sent, total);
+
         // Before sending the last chunk, check that no file has changed. An error here leaves the upload
         // incomplete, so the node rejects it.
-        let checked = if sent < total { Ok(()) } else { all.iter().try_for_each(Piece::check) };
+        let checked = if sent < total { Ok(()) } else { pieces.iter().try_for_each(Piece::check_unchanged) };
         std::future::ready(checked.map(|()| chunk))
     }))
+}
+
+/// Returns the pieces without the first `count` bytes of their concatenation.
+fn skip_bytes(pieces: &[Piece], mut count: u64) -> Vec<Piece> {
+    let mut rest = pieces.to_vec();
+    for piece in &mut rest {
+        let skipped = count.min(piece.length());
+        piece.range.start += skipped;
+        count -= skipped;
+    }
+    rest
 }
 
 impl Client {
@@ -159,7 +166,7 @@ impl Client {
             let with_body = request
                 .header(header::CONTENT_TYPE, "application/octet-stream")
                 .header(header::CONTENT_LENGTH, total - offset)
-                .body(body(pieces, sent.clone(), progress.clone()));
+                .body(build_body(pieces, sent.clone(), progress.clone()));
             let error = match self.transfer(with_body, address, key, &sent).await {
                 Ok((_, answer)) => return Ok(answer),
                 Err(error) => error,
@@ -167,20 +174,19 @@ impl Client {
 
             let is_cut = matches!(error, ClientError::Lost { .. })
                 || error.code() == Code::SlowBody.text()
-                || offset > 0 && error.is_transient();
+                || (offset > 0 && error.is_transient());
             if !is_cut {
                 return Err(error);
             }
 
-            pieces
-                .iter()
-                .try_for_each(|piece| piece.check().map_err(|error| unreadable(&piece.file, error)))?;
+            for piece in pieces {
+                piece.check_unchanged().map_err(|error| unreadable(&piece.file, error))?;
+            }
 
-            let received = self
-                .received_bytes(address, &id)
-                .await
-                .filter(|received| *received <= total && fruitless < FRUITLESS_MAX);
-            let received = received.ok_or(error)?;
+            let Some(received) = self.received_bytes(address, &id).await else { return Err(error) };
+            if received > total || fruitless >= FRUITLESS_MAX {
+                return Err(error);
+            }
             fruitless = if received > offset { 0 } else { fruitless + 1 };
             offset = received;
 
@@ -208,9 +214,11 @@ impl Client {
                 Err(_) => return None,
             }
 
-            let others =
-                addresses.iter().filter(|other| *other != address).map(|address| self.is_alive(address));
-            if !join_all(others.collect::<Vec<_>>()).await.contains(&true) {
+            // While no other node answers either, this client is offline, and the node keeps its chance.
+            let others = addresses.iter().filter(|other| *other != address);
+            let probes: Vec<_> = others.map(|other| self.is_alive(other)).collect();
+            let is_another_alive = join_all(probes).await.contains(&true);
+            if !is_another_alive {
                 offline_at = Instant::now();
             }
         }

@@ -121,7 +121,7 @@ impl Client {
         &self,
         call: Call,
     ) -> Result<(u64, impl Stream<Item = Result<Bytes>> + use<>)> {
-        let mut failed = None;
+        let mut last_error = None;
         for round in 0..self.address_count() {
             let address = self.address(round);
             let mut url = self.url(&address, &call.path)?;
@@ -135,12 +135,12 @@ impl Client {
                         |error: reqwest::Error| ClientError::Lost { why: error.to_string(), request: None };
                     return Ok((length, answer.bytes_stream().map_err(lost)));
                 }
-                Err(error @ ClientError::Unreachable { .. }) => failed = Some(error),
+                Err(error @ ClientError::Unreachable { .. }) => last_error = Some(error),
                 Err(error) => return Err(error),
             }
         }
 
-        Err(failed.expect("a client has an address"))
+        Err(last_error.expect("a client has an address"))
     }
 
     /// Tries one node after another until one has accepted the image.
@@ -161,7 +161,8 @@ impl Client {
 
             let wait = backoff.next();
             // Try every address at least once, even if the upload has outlasted the deadline.
-            if !error.is_transient() || (round >= self.address_count() && Instant::now() + wait >= deadline) {
+            let is_exhausted = round >= self.address_count() && Instant::now() + wait >= deadline;
+            if !error.is_transient() || is_exhausted {
                 return Err(error);
             }
             sleep(wait).await;

@@ -59,32 +59,42 @@ impl Watch {
     pub async fn next(&mut self) -> Result<Watched> {
         let mut deadline = Instant::now() + self.client.deadline;
         loop {
-            let broken = match &mut self.stream {
-                None => self.connect().await.err(),
-                Some(stream) => match timeout(SILENCE_MAX, stream.next()).await {
-                    Ok(Ok(frame)) => match self.accept(&frame)? {
-                        Some(watched) => return Ok(watched),
-                        None => None,
-                    },
-                    Ok(Err(why)) => Some(ClientError::Lost { why, request: None }),
-                    Err(_) => Some(ClientError::Lost { why: "the node fell silent".into(), request: None }),
-                },
-            };
+            match self.connect_or_read().await {
+                Ok(frame) => {
+                    if let Some(frame) = frame
+                        && let Some(watched) = self.accept(&frame)?
+                    {
+                        return Ok(watched);
+                    }
+                    deadline = Instant::now() + self.client.deadline;
+                }
+                Err(error) => {
+                    self.stream = None;
+                    self.round += 1;
 
-            let Some(error) = broken else {
-                deadline = Instant::now() + self.client.deadline;
-                continue;
-            };
-
-            self.stream = None;
-            self.round += 1;
-
-            let refused = error.problem().is_some_and(|problem| !matches!(problem.status, 502..=504));
-            let wait = self.backoff.next();
-            if refused || Instant::now() + wait >= deadline {
-                return Err(error);
+                    let is_refused =
+                        error.problem().is_some_and(|problem| !matches!(problem.status, 502..=504));
+                    let wait = self.backoff.next();
+                    if is_refused || Instant::now() + wait >= deadline {
+                        return Err(error);
+                    }
+                    sleep(wait).await;
+                }
             }
-            sleep(wait).await;
+        }
+    }
+
+    /// Reads the next frame. If there is no connection, only connects, and returns `None`.
+    async fn connect_or_read(&mut self) -> Result<Option<Frame>> {
+        let Some(stream) = &mut self.stream else {
+            self.connect().await?;
+            return Ok(None);
+        };
+
+        match timeout(SILENCE_MAX, stream.next()).await {
+            Ok(Ok(frame)) => Ok(Some(frame)),
+            Ok(Err(why)) => Err(ClientError::Lost { why, request: None }),
+            Err(_) => Err(ClientError::Lost { why: "the node fell silent".into(), request: None }),
         }
     }
 
@@ -163,14 +173,14 @@ where
                 return Ok(frame);
             }
             match self.source.next().await {
-                Some(Ok(bytes)) => self.take(&bytes)?,
+                Some(Ok(bytes)) => self.feed(&bytes)?,
                 Some(Err(error)) => return Err(describe(&error)),
                 None => return Err("the node closed the stream".into()),
             }
         }
     }
 
-    fn take(&mut self, bytes: &[u8]) -> std::result::Result<(), String> {
+    fn feed(&mut self, bytes: &[u8]) -> std::result::Result<(), String> {
         for byte in bytes {
             if *byte != b'\n' {
                 self.line.push(*byte);
@@ -246,7 +256,7 @@ mod tests {
         fn no_bytes_make_it_panic(chunks: Vec<Vec<u8>>) {
             let mut frames = Frames::new(stream::empty::<std::result::Result<Bytes, std::io::Error>>());
             for chunk in chunks {
-                let _ = frames.take(&chunk);
+                let _ = frames.feed(&chunk);
             }
         }
     }

@@ -36,7 +36,7 @@ pub enum TextError {
 /// If the bytes are not text, or are in another encoding.
 pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     let (text, encoding, is_malformed) = UTF_8.decode(bytes);
-    if text.contains('\0') || is_malformed && encoding != UTF_8 {
+    if text.contains('\0') || (is_malformed && encoding != UTF_8) {
         return Err(TextError::Binary);
     }
 
@@ -116,8 +116,8 @@ pub fn plain(text: &str) -> String {
     if text.bytes().fold(true, |plain, byte| plain & (b' '..=b'~').contains(&byte)) {
         return text.trim().to_owned();
     }
-    let seen = text.chars().filter(|c| !is_invisible(*c));
-    let spaced: String = seen.map(|c| if c.is_whitespace() && c != '\n' { ' ' } else { c }).collect();
+    let visible = text.chars().filter(|c| !is_invisible(*c));
+    let spaced: String = visible.map(|c| if c.is_whitespace() && c != '\n' { ' ' } else { c }).collect();
     spaced.trim().to_owned()
 }
 
@@ -132,8 +132,8 @@ pub fn password(text: &str) -> String {
     if text.is_ascii() {
         return text.to_owned();
     }
-    let spaced = text.trim_start_matches(MARK).chars();
-    spaced.map(|c| if c.is_whitespace() && !c.is_control() { ' ' } else { c }).nfc().collect()
+    let characters = text.trim_start_matches(MARK).chars();
+    characters.map(|c| if c.is_whitespace() && !c.is_control() { ' ' } else { c }).nfc().collect()
 }
 
 /// The beginning of a file's text, with unprintable characters escaped, for use in a message.

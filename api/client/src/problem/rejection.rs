@@ -22,21 +22,23 @@ impl From<Rejection> for Problem {
             ),
             Rejection::NotFound { subject } => Problem::not_found(subject.kind(), &subject.id()),
             Rejection::NameTaken { kind, name } => Problem::new(Code::NameTaken, detail)
-                .remedy(rename(&kind, &name)),
+                .remedy(name_taken_remedy(&kind, &name)),
             Rejection::IdTaken { .. } => {
                 Problem::new(Code::IdTaken, detail).remedy("Leave the id out, or send another one.")
             }
             Rejection::QuotaExceeded { resource, used, asked, .. } => {
-                Problem::new(Code::QuotaExceeded, detail).remedy(scp_model::texts::delete_something_or_ask_administrator(&quota_command("PROJECT", resource, used.saturating_add(asked))))
+                let command = quota_command("PROJECT", resource, used.saturating_add(asked));
+                Problem::new(Code::QuotaExceeded, detail)
+                    .remedy(scp_model::texts::delete_something_or_ask_administrator(&command))
             }
-            Rejection::InUse { subject, .. } => Problem::new(Code::InUse, detail).remedy(release(&subject)),
+            Rejection::InUse { subject, .. } => Problem::new(Code::InUse, detail).remedy(in_use_remedy(&subject)),
             Rejection::Invalid { field, why } => Problem::invalid_field(&field, why),
             Rejection::StalePlan { why } => stale(detail, why),
             Rejection::StaleEpoch { .. } => {
                 Problem::new(Code::Stale, detail).remedy("Nothing: the newer placement goes on.")
             }
             Rejection::WrongState { subject, .. } => Problem::new(Code::WrongState, detail)
-                .remedy(scp_model::texts::see_status().colon(&see(subject.kind(), &subject.id()))),
+                .remedy(scp_model::texts::see_status().colon(&show_command(subject.kind(), &subject.id()))),
             Rejection::TokenUnknown | Rejection::TokenExpired | Rejection::TokenUsed => {
                 Problem::new(Code::JoinTokenRefused, detail)
                     .remedy("Make a new one on a node of the city: scpctl token create")
@@ -53,9 +55,10 @@ impl From<Rejection> for Problem {
             ),
             Rejection::DataMisplaced { .. } => misplaced(detail),
             Rejection::DiskNeeded { volume, is_faulty, .. } => {
-                let first = match is_faulty {
-                    true => "Bring the disk back.",
-                    false => "Add a server, or a disk to another one: scpctl storage list.",
+                let first = if is_faulty {
+                    "Bring the disk back."
+                } else {
+                    "Add a server, or a disk to another one: scpctl storage list."
                 };
                 Problem::new(Code::InUse, detail)
                     .remedy(format!("{first} Or, if it may be lost, delete the volume with all its data: scpctl volume delete {volume}"))
@@ -67,7 +70,7 @@ impl From<Rejection> for Problem {
                 .reason("a key names one request: nothing was changed by this one")
                 .remedy("Send a new Idempotency-Key with each new request."),
             Rejection::Protected { subject } => Problem::new(Code::WrongState, detail)
-                .remedy(texts::if_to_be_deleted_remove(&unprotect(&subject))),
+                .remedy(texts::if_to_be_deleted_remove(&unprotect_command(&subject))),
             Rejection::ApprovalNeeded { need } => unapproved(detail, &need),
             Rejection::Coded { kind, message } => coded(detail, kind, &message),
             Rejection::NoRoom { .. } => Problem::new(Code::NoRoom, detail).remedy(
@@ -107,19 +110,17 @@ fn unapproved(detail: Text, need: &ApprovalNeed) -> Problem {
 }
 
 fn misplaced(detail: Text) -> Problem {
-    let remedy = match detail.contains("transferred to the city") {
-        true => {
-            "Have that city erase it, then: scpctl where --confirm-erased NUMBER. With --move the policy waits for that."
-        }
-        false if detail.contains("copied into the project") => {
-            "Keep that project's policy as strict as the owner's. Or erase its copies, then: scpctl where --confirm-erased NUMBER"
-        }
-        false => "Repeat it with --move, and the data is moved first.",
+    let remedy = if detail.contains("transferred to the city") {
+        "Have that city erase it, then: scpctl where --confirm-erased NUMBER. With --move the policy waits for that."
+    } else if detail.contains("copied into the project") {
+        "Keep that project's policy as strict as the owner's. Or erase its copies, then: scpctl where --confirm-erased NUMBER"
+    } else {
+        "Repeat it with --move, and the data is moved first."
     };
     Problem::new(Code::DataForbidden, detail).remedy(remedy)
 }
 
-fn unprotect(subject: &Subject) -> String {
+fn unprotect_command(subject: &Subject) -> String {
     match subject {
         Subject::Image(id) => format!("scpctl image set {id} --protected=false"),
         _ => ["scpctl", &noun(subject.kind()), "unprotect", &subject.id()].join(" "),
@@ -147,7 +148,7 @@ pub fn quota_command(project: &str, resource: QuotaResource, amount: u64) -> Str
 }
 
 /// The command that shows an object. Tokens and the city have no `show` of their own.
-fn see(kind: &str, name: &str) -> String {
+fn show_command(kind: &str, name: &str) -> String {
     match kind {
         "city" => "scpctl status".to_owned(),
         "join_token" | "api_token" | "API token" => "scpctl token list".to_owned(),
@@ -158,16 +159,16 @@ fn see(kind: &str, name: &str) -> String {
     }
 }
 
-fn rename(kind: &str, name: &str) -> Text {
+fn name_taken_remedy(kind: &str, name: &str) -> Text {
     match kind {
         // Suggest no `show` command for a snapshot, because that command also needs the VM's name.
         "snapshot" => texts::choose_another_name().period(),
-        kind => texts::choose_another_name_or_see(&see(kind, name)),
+        kind => texts::choose_another_name_or_see(&show_command(kind, name)),
     }
 }
 
 /// Returns the remedy for an object that cannot be deleted because it is in use.
-fn release(subject: &Subject) -> Text {
+fn in_use_remedy(subject: &Subject) -> Text {
     let id = subject.id();
     match subject {
         Subject::City => "Nothing: the city stays.".into(),
@@ -178,12 +179,12 @@ fn release(subject: &Subject) -> Text {
             texts::delete_vms_volumes_created_from().colon(&"scpctl vm list; scpctl volume list")
         }
         Subject::User(_) => texts::give_another_user_role_first().colon(&"scpctl user list"),
-        Subject::Resource(key) => texts::delete_what_uses_first_or(&see(key.kind.word(), &id)),
+        Subject::Resource(key) => texts::delete_what_uses_first_or(&show_command(key.kind.word(), &id)),
         Subject::JoinToken(_)
         | Subject::ApiToken(_)
         | Subject::Keypair(_)
         | Subject::Flavor(_)
-        | Subject::Vm(_) => texts::delete_what_uses_first(&see(subject.kind(), &id)),
+        | Subject::Vm(_) => texts::delete_what_uses_first(&show_command(subject.kind(), &id)),
     }
 }
 

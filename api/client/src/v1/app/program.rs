@@ -115,15 +115,7 @@ impl TryFrom<&AppProgram> for Program {
         let runtime =
             Runtime::from_word(&program.runtime).ok_or_else(|| format!("the runtime is one of {words}"))?;
 
-        let kind = match program.health_check.as_deref() {
-            None => HealthKind::Automatic,
-            Some("port") => HealthKind::Port,
-            Some("process") => HealthKind::Process,
-            Some(path) if path.starts_with('/') && path.bytes().all(|c| c.is_ascii_graphic()) => {
-                HealthKind::Http { path: path.into() }
-            }
-            Some(_) => return Err("the health check is a path such as /health, port, or process".into()),
-        };
+        let kind = parse_health_check(program.health_check.as_deref())?;
 
         let mut services = BTreeMap::new();
         for (name, service) in program.services {
@@ -158,6 +150,18 @@ impl TryFrom<&AppProgram> for Program {
             },
             ..Self::default()
         })
+    }
+}
+
+fn parse_health_check(text: Option<&str>) -> Result<HealthKind, String> {
+    match text {
+        None => Ok(HealthKind::Automatic),
+        Some("port") => Ok(HealthKind::Port),
+        Some("process") => Ok(HealthKind::Process),
+        Some(path) if path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic()) => {
+            Ok(HealthKind::Http { path: path.into() })
+        }
+        Some(_) => Err("the health check is a path such as /health, port, or process".into()),
     }
 }
 

@@ -102,9 +102,14 @@ impl AppService {
     pub fn conceal_arguments(&mut self, service: &str) -> BTreeMap<String, String> {
         let mut variables = BTreeMap::new();
         let commands = self.entrypoint.iter_mut().chain(&mut self.command).flatten();
-        for (index, argument) in commands.chain(self.healthcheck.test.iter_mut().skip(1)).enumerate() {
+        // The first word of a health check is its form, such as `CMD`, and not an argument.
+        let check_arguments = self.healthcheck.test.iter_mut().skip(1);
+
+        for (index, argument) in commands.chain(check_arguments).enumerate() {
             let name = format!("{ARGUMENT_PREFIX}{index}");
-            variables.insert(format!("{service}/{name}"), std::mem::replace(argument, name));
+            let variable = format!("{service}/{name}");
+            let value = std::mem::replace(argument, name);
+            variables.insert(variable, value);
         }
         variables
     }

@@ -142,50 +142,80 @@ impl fmt::Debug for BackupTargetAddress {
 impl BackupTargetAddress {
     /// Builds the backup target's location from the request. Absent fields keep their values from `before`.
     pub fn location(&self, before: Option<&TargetLocation>) -> Result<TargetLocation, Problem> {
-        let parsed = self.url.as_deref().map(TargetLocation::from_url).or_else(|| before.cloned().map(Ok));
-        let parsed = parsed.ok_or_else(|| Problem::invalid_field("url", scp_model::texts::needed_term()))?;
-        let mut location = parsed.map_err(|why| Problem::invalid_field("url", why))?;
-        if let TargetLocation::Sftp { host_keys, .. } = &mut location {
-            *host_keys = match before {
-                Some(TargetLocation::Sftp { host_keys, .. }) if self.host_keys.is_empty() => {
-                    host_keys.clone()
-                }
-                _ => self.host_keys.iter().map(|key| host_key(key)).collect::<Result<_, _>>()?,
-            };
-        } else if !self.host_keys.is_empty() {
-            return Err(Problem::invalid_field("host_keys", "is only for SFTP"));
-        }
-
-        if let TargetLocation::S3 { endpoint, region, authority, .. } = &mut location {
-            if let Some(TargetLocation::S3 { endpoint: known, region: its_region, authority: its_ca, .. }) =
-                before
-                && *known == *endpoint
-            {
-                *region = its_region.clone();
-                *authority = its_ca.clone();
+        let mut location = match (self.url.as_deref(), before) {
+            (Some(url), _) => {
+                TargetLocation::from_url(url).map_err(|why| Problem::invalid_field("url", why))?
             }
+            (None, Some(before)) => before.clone(),
+            (None, None) => return Err(Problem::invalid_field("url", scp_model::texts::needed_term())),
+        };
 
-            *region = self.region.clone().unwrap_or_else(|| region.clone());
-            *authority = self.ca.clone().or_else(|| authority.take());
-            if region.is_empty() || !region.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
-                return Err(Problem::invalid_field("region", "must be a name such as eu-west-1"));
-            }
-
-            if authority.as_ref().is_some_and(|authority| {
-                !authority.contains("BEGIN CERTIFICATE") || authority.contains("PRIVATE KEY")
-            }) {
-                return Err(Problem::invalid_field(
-                    "ca",
-                    "must be certificates in PEM, without a private key",
-                ));
-            }
-        } else if self.ca.is_some() || self.region.is_some() {
-            return Err(Problem::invalid_field(
-                if self.ca.is_some() { "ca" } else { "region" },
-                "is only for S3",
-            ));
-        }
+        self.apply_sftp_settings(&mut location, before)?;
+        self.apply_s3_settings(&mut location, before)?;
         Ok(location)
+    }
+
+    /// Sets the host keys of an SFTP location, and refuses them for any other.
+    fn apply_sftp_settings(
+        &self,
+        location: &mut TargetLocation,
+        before: Option<&TargetLocation>,
+    ) -> Result<(), Problem> {
+        let TargetLocation::Sftp { host_keys, .. } = location else {
+            if !self.host_keys.is_empty() {
+                return Err(Problem::invalid_field("host_keys", "is only for SFTP"));
+            }
+            return Ok(());
+        };
+
+        if self.host_keys.is_empty()
+            && let Some(TargetLocation::Sftp { host_keys: old_keys, .. }) = before
+        {
+            *host_keys = old_keys.clone();
+        } else {
+            *host_keys = self.host_keys.iter().map(|key| parse_host_key(key)).collect::<Result<_, _>>()?;
+        }
+        Ok(())
+    }
+
+    /// Sets the region and the CA of an S3 location, and refuses them for any other.
+    fn apply_s3_settings(
+        &self,
+        location: &mut TargetLocation,
+        before: Option<&TargetLocation>,
+    ) -> Result<(), Problem> {
+        let TargetLocation::S3 { endpoint, region, authority, .. } = location else {
+            if self.ca.is_some() || self.region.is_some() {
+                let field = if self.ca.is_some() { "ca" } else { "region" };
+                return Err(Problem::invalid_field(field, "is only for S3"));
+            }
+            return Ok(());
+        };
+
+        if let Some(TargetLocation::S3 {
+            endpoint: old_endpoint, region: old_region, authority: old_ca, ..
+        }) = before
+            && *old_endpoint == *endpoint
+        {
+            *region = old_region.clone();
+            *authority = old_ca.clone();
+        }
+        if let Some(new_region) = &self.region {
+            *region = new_region.clone();
+        }
+        if let Some(new_ca) = &self.ca {
+            *authority = Some(new_ca.clone());
+        }
+
+        if region.is_empty() || !region.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
+            return Err(Problem::invalid_field("region", "must be a name such as eu-west-1"));
+        }
+        if let Some(pem) = authority
+            && (!pem.contains("BEGIN CERTIFICATE") || pem.contains("PRIVATE KEY"))
+        {
+            return Err(Problem::invalid_field("ca", "must be certificates in PEM, without a private key"));
+        }
+        Ok(())
     }
 
     pub fn has_credentials(&self) -> bool {
@@ -197,35 +227,43 @@ impl BackupTargetAddress {
     /// Builds the backup target's credentials from the request. Fails if they are of the wrong kind for `location`.
     pub fn credentials(&self, location: &TargetLocation) -> Result<TargetCredentials, Problem> {
         let Self { password, ssh_key, access_key, secret_key, .. } = self.clone();
-        let why = match (location, password, ssh_key, access_key.zip(secret_key)) {
-            (TargetLocation::Sftp { .. }, Some(password), None, None) => {
-                return Ok(TargetCredentials::Password(password));
-            }
-            (TargetLocation::Sftp { .. }, None, Some(key), None) => return private_key(&key),
-            (TargetLocation::S3 { .. }, None, None, Some((access_key, secret_key))) => {
-                return Ok(TargetCredentials::S3 { access_key, secret_key });
-            }
-            (TargetLocation::Sftp { .. }, ..) => "SFTP needs either a password or an SSH key",
-            (TargetLocation::S3 { .. }, ..) => "S3 needs an access key and a secret key",
-            _ if self.has_credentials() => "a folder or a partner city needs none",
-            _ => return Ok(TargetCredentials::None),
-        };
+        let refuse = |why: &'static str| Err(Problem::invalid_field("credentials", why));
 
-        Err(Problem::invalid_field("credentials", why))
+        let s3_keys = access_key.zip(secret_key);
+        match location {
+            TargetLocation::Sftp { .. } => match (password, ssh_key, s3_keys) {
+                (Some(password), None, None) => Ok(TargetCredentials::Password(password)),
+                (None, Some(key), None) => parse_private_key(&key),
+                _ => refuse("SFTP needs either a password or an SSH key"),
+            },
+            TargetLocation::S3 { .. } => match (password, ssh_key, s3_keys) {
+                (None, None, Some((access_key, secret_key))) => {
+                    Ok(TargetCredentials::S3 { access_key, secret_key })
+                }
+                _ => refuse("S3 needs an access key and a secret key"),
+            },
+            TargetLocation::Folder { .. } | TargetLocation::Partner { .. } => {
+                if self.has_credentials() {
+                    return refuse("a folder or a partner city needs none");
+                }
+                Ok(TargetCredentials::None)
+            }
+        }
     }
 }
 
 /// Parses a host key. Also accepts a line of `ssh-keyscan` or of a `.pub` file.
-fn host_key(line: &str) -> Result<String, Problem> {
+fn parse_host_key(line: &str) -> Result<String, Problem> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let is_key = |text: &String| {
         ssh_key::PublicKey::from_openssh(text).is_ok_and(|key| !key.key_data().is_certificate())
     };
+    // The key is two neighbouring words, `TYPE BASE64`. A host name may precede them, and a comment follow.
     let key = words.windows(2).map(|pair| pair.join(" ")).find(is_key);
     key.ok_or_else(|| Problem::invalid_field("host_keys", "must be a public key, as ssh-keyscan prints it"))
 }
 
-fn private_key(text: &str) -> Result<TargetCredentials, Problem> {
+fn parse_private_key(text: &str) -> Result<TargetCredentials, Problem> {
     // OpenSSH refuses carriage returns, and needs the last newline.
     let key = text.trim().replace('\r', "") + "\n";
     let is_encrypted = key.contains("ENCRYPTED")

@@ -61,12 +61,12 @@ impl Credential {
     /// Returns the caller's identity if the credential passes all checks.
     pub fn verify(
         &self,
-        proven: &SignatureCache,
+        signatures: &SignatureCache,
         state: &State,
         now: Timestamp,
     ) -> Result<Identity, TokenError> {
         match self {
-            Self::Access(token) => token.identity(token.verify_once(proven, state, now)?, state, now),
+            Self::Access(token) => token.identity(token.verify_once(signatures, state, now)?, state, now),
             Self::Api { .. } => self.check(state, now),
         }
     }
@@ -119,9 +119,9 @@ pub fn record_use(cluster: std::sync::Arc<dyn Consensus>, state: &State, actor: 
 
     // Derive the request id from the token and the current time period, so that the use is recorded once even
     // if several nodes propose it.
-    let last = token.used_at.map_or(0, |used| used.0).to_be_bytes();
-    let this = (now.0 / API_TOKEN_USE_EVERY_MS).to_be_bytes();
-    let request = RequestId(crate::call::derived(id.0, &[b"use", &last, &this]));
+    let last_use = token.used_at.map_or(0, |used| used.0).to_be_bytes();
+    let period = (now.0 / API_TOKEN_USE_EVERY_MS).to_be_bytes();
+    let request = RequestId(crate::call::derived(id.0, &[b"use", &last_use, &period]));
     let command = Command::RecordApiTokenUse(RecordApiTokenUse { id });
     let proposal = Proposal { request, actor, time: now, command };
     tokio::spawn(async move { cluster.propose(proposal).await.map(drop) });

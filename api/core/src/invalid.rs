@@ -90,10 +90,10 @@ impl Invalid {
         Some(name)
     }
 
-    /// Parses the id that the client supplied, or returns `made` if there is none.
-    pub fn id<T: FromStr<Err: Display>>(&mut self, text: Option<&str>, made: T) -> Option<T> {
+    /// Parses the id that the client supplied, or returns `generated` if there is none.
+    pub fn id<T: FromStr<Err: Display>>(&mut self, text: Option<&str>, generated: T) -> Option<T> {
         match text {
-            None => Some(made),
+            None => Some(generated),
             Some(text) => self.take("id", text.parse()),
         }
     }

@@ -50,7 +50,8 @@ impl Call {
         self.may_pass_here(subject)?;
         self.may_read(Access::AppLog, subject).await?;
 
-        let read = format!("{:?} {subject} {}", self.actor(), self.cluster().now().0 / FOLLOWING_PERIOD_MS);
+        let period = self.cluster().now().0 / FOLLOWING_PERIOD_MS;
+        let read = format!("{:?} {subject} {period}", self.actor());
         let request = RequestId(derived(Uuid::nil(), &[b"follow", read.as_bytes()]));
         let access = RecordAccess { access: Access::AppLog, subject, abroad: None };
         match self.state.requests.get(&request) {
@@ -85,16 +86,17 @@ impl Call {
         let country = here.profile.country;
         let what = format!("the data of {}", self.state.title(subject));
         let refused = Problem::from(Rejection::DataForbidden { what, node, country, forbidden });
-        let other =
+        let allowed_node =
             self.state.nodes_up().find(|node| self.state.forbids_transit(subject, node, now).is_none());
 
         let is_visitor = matches!(self.identity, Identity::Visitor(_));
-        Err(refused.remedy(match other {
+        let remedy = match allowed_node {
             Some(other) if !is_visitor => {
                 format!("Repeat it through {}: add --node {}", other.profile.name, other.profile.api_address)
             }
             Some(_) | None => "Repeat it later, through a server where the data may be.".to_owned(),
-        }))
+        };
+        Err(refused.remedy(remedy))
     }
 
     /// Records a query between cities in the audit log.
@@ -119,7 +121,7 @@ impl Call {
 
         let is_export = matches!(access.access, Access::Export | Access::DatabaseConnection);
         let is_copy = matches!(access.access, Access::Copy { .. });
-        let must_be_listed = is_export && self.proof.is_remote() || is_copy;
+        let must_be_listed = (is_export && self.proof.is_remote()) || is_copy;
 
         // A remote caller's export, or a copy between projects, is refused unless it is recorded. A slow commit must
         // not refuse it, so only the proposal's own deadline applies instead of the short timeout.
@@ -142,6 +144,7 @@ impl Call {
             Err(_) => texts::city_did_not_answer_in_time(),
         };
 
+        // The access was not recorded. Refuse it, unless the module's exception for outages applies.
         if is_copy {
             return Err(ClusterError::NoQuorum { why }.into());
         }

@@ -71,11 +71,12 @@ impl Asked {
     /// Checks that no other object has the name in a different letter case. Exact matches are left to the
     /// state, which checks them without a race, and recognises a retry for the same object.
     pub fn is_free_in_any_case(&self, state: &State) -> Result<(), Problem> {
-        let other = state.name_in_another_case(self.scope, &self.name);
+        let Some(other) = state.name_in_another_case(self.scope, &self.name) else { return Ok(()) };
+
         // An object may change the case of its own name.
-        let is_its_own =
-            |other: &&Name| self.of.is_some() && state.named(self.scope, other.as_str()) == self.of;
-        let Some(other) = other.filter(|other| !is_its_own(other)) else { return Ok(()) };
+        if self.of.is_some() && state.named(self.scope, other.as_str()) == self.of {
+            return Ok(());
+        }
         if state.named(self.scope, self.name.as_str()).is_some() {
             return Ok(());
         }

@@ -31,10 +31,10 @@ const WAITING_OF_ADDRESS_MAX: usize = 128;
 /// Whether the password matches the hash. This is slow by design.
 fn verify(hash: &str, password: &str) -> bool {
     let Ok(hash) = PasswordHash::new(hash) else { return false };
-    let is_of = |password: &str| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
-    let one_form = text::password(password);
+    let is_match = |password: &str| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
+    let normalised = text::password(password);
     // Also try the password without normalisation, because release 0.1 hashed passwords as they were typed.
-    is_of(&one_form) || (one_form != password && is_of(password))
+    is_match(&normalised) || (normalised != password && is_match(password))
 }
 
 /// Computes password hashes for the whole API of a node.
@@ -90,13 +90,14 @@ impl Passwords {
     /// Verifies a password. For an unknown user (`None`) it takes just as long, so that timing does not
     /// reveal which users exist.
     pub async fn verify(&self, turn: &Turn, hash: Option<String>, password: String) -> Result<bool, Problem> {
-        let hash = hash.unwrap_or_else(|| self.nobody());
+        let hash = hash.unwrap_or_else(|| self.dummy_hash());
         turn.run(move || verify(&hash, &password)).await
     }
 
     /// Returns a dummy hash for unknown users. It has the current cost, and matches no known password.
-    fn nobody(&self) -> String {
+    fn dummy_hash(&self) -> String {
         let PasswordCost { memory_kib, passes, lanes } = self.cost;
+        // These are 16 and 32 zero bytes in Base64, the lengths of a real salt and a real hash.
         let salt = "AAAAAAAAAAAAAAAAAAAAAA";
         let hash = "A".repeat(43);
         format!("$argon2id$v=19$m={memory_kib},t={passes},p={lanes}${salt}${hash}")
@@ -164,7 +165,7 @@ mod tests {
     #[tokio::test]
     async fn nobody_costs_a_whole_hash_and_is_never_let_in() {
         let passwords = Passwords::new(CHEAP);
-        let nobody = passwords.nobody();
+        let nobody = passwords.dummy_hash();
         let parsed = PasswordHash::new(&nobody).expect("it is a PHC string");
         let params = argon2::Params::try_from(&parsed).expect("with Argon2's parameters");
         assert_eq!((params.m_cost(), params.t_cost(), params.p_cost()), (8, 1, 1));

@@ -114,9 +114,10 @@ impl Permit {
         }
 
         let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
-        used.iter()
-            .try_for_each(|(action, scope)| authorize(&identity, *action, *scope))
-            .map_err(|error| forbidden(&error))
+        for (action, scope) in used.iter() {
+            authorize(&identity, *action, *scope).map_err(|error| forbidden(&error))?;
+        }
+        Ok(())
     }
 
     /// Wraps a stream so that it ends with an error when the permission is withdrawn.

@@ -30,6 +30,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Size limit for an operation's notes (messages for the user). It leaves room for the result in the stored report.
 const NOTES_BYTES_MAX: usize = 16 << 10;
+/// What a note counts against that limit in addition to its text.
+const NOTE_OVERHEAD_BYTES: usize = 8;
 const MORE_NOTES: &str = "warning: further notes are left out";
 
 /// Details of an operation that only its runner knows.
@@ -87,9 +89,8 @@ pub async fn propose(
     let request = RequestId(Uuid::new_v4());
     let actor = Actor::Node(cluster.node());
     let send = || async {
-        Ok(cluster
-            .propose(Proposal { request, actor, time: cluster.now(), command: command.clone() })
-            .await?)
+        let proposal = Proposal { request, actor, time: cluster.now(), command: command.clone() };
+        Ok(cluster.propose(proposal).await?)
     };
 
     let answer = persist(live, send).await?;
@@ -143,9 +144,9 @@ impl Run {
 
     /// Updates the operation's record in the state, if it has one. Fails if this attempt has been cancelled or replaced.
     pub async fn update(&self, update: OperationUpdate) -> Result<(), Problem> {
-        let Some((record, OperationFence { epoch, .. })) = self.record().zip(self.fence) else {
-            return Ok(());
-        };
+        let Some(record) = self.record() else { return Ok(()) };
+        let Some(OperationFence { epoch, .. }) = self.fence else { return Ok(()) };
+
         let change = OperationChange::Update { epoch, runner: self.call.cluster().node(), update };
         propose(self.call.cluster(), &self.live, record.command(change)).await.map(drop)
     }
@@ -154,7 +155,9 @@ impl Run {
     pub fn say(&self, text: String) {
         self.live.send_modify(|live| {
             let notes = &mut live.report.notes;
-            if notes.iter().chain([&text]).map(|note| note.len() + 8).sum::<usize>() <= NOTES_BYTES_MAX {
+            let size_bytes: usize =
+                notes.iter().chain([&text]).map(|note| note.len() + NOTE_OVERHEAD_BYTES).sum();
+            if size_bytes <= NOTES_BYTES_MAX {
                 notes.push(text);
             } else if notes.last().is_none_or(|note| note != MORE_NOTES) {
                 notes.push(MORE_NOTES.into());
@@ -205,10 +208,9 @@ impl Run {
         Box::pin(stream::try_unfold((bytes, self.live.clone()), async |(mut bytes, live)| {
             let stalled =
                 |_| io::Error::other(format!("its source sent nothing for {} s", STALLED_AFTER.as_secs()));
-            let Some(chunk) = timeout(STALLED_AFTER, bytes.next()).await.map_err(stalled)?.transpose()?
-            else {
-                return Ok(None);
-            };
+            let next = timeout(STALLED_AFTER, bytes.next()).await.map_err(stalled)?;
+            let Some(chunk) = next.transpose()? else { return Ok(None) };
+
             live.send_modify(|live| live.progress.done_bytes += chunk.len() as u64);
             Ok(Some((chunk, (bytes, live))))
         }))

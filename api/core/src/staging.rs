@@ -58,8 +58,7 @@ impl Staging {
     /// How much more a project may write to this node's system disk.
     pub async fn spare_bytes(&self, project: Option<ProjectId>) -> Result<u64, Problem> {
         let disk = self.disk.clone();
-        let room = spawn_blocking(move || disk.room_bytes(project)).await;
-        room.map_err(|error| internal(&error.to_string()))?.map_err(|error| unwritten(&error))
+        run_blocking(move || disk.room_bytes(project)).await
     }
 
     async fn reserve(&self, project: ProjectId, length: u64) -> Result<Reserved, Problem> {
@@ -72,9 +71,7 @@ impl Staging {
         }
 
         let arrival = self.disk.charge(ImageId(uuid::Uuid::new_v4()), project);
-        let counted = spawn_blocking(move || arrival.grow(length).map(|()| arrival)).await;
-        let arrival =
-            counted.map_err(|error| internal(&error.to_string()))?.map_err(|error| unwritten(&error))?;
+        let arrival = run_blocking(move || arrival.grow(length).map(|()| arrival)).await?;
         Ok(Reserved { _room: room, _disk: arrival })
     }
 
@@ -101,8 +98,7 @@ impl Staging {
     /// A file that is removed once it is closed.
     pub async fn new_file(&self) -> Result<File, Problem> {
         let reader = self.reader.clone();
-        let file = spawn_blocking(move || reader.temporary_file()).await;
-        file.map_err(|error| internal(&error.to_string()))?.map_err(|error| unwritten(&error))
+        run_blocking(move || reader.temporary_file()).await
     }
 
     /// Runs a job in a package reader, within the limits on concurrency, space and time. A job that produces
@@ -115,16 +111,16 @@ impl Staging {
         output: Option<&File>,
     ) -> Result<T, Problem> {
         let _place = timeout(WAIT_MAX, self.readers.take(project.into())).await.map_err(|_| busy())?;
-        let usual = Limits::default().bytes;
-        let bytes_max = usual.min(self.spare_bytes(project).await? / COPIES);
+        let default_bytes_max = Limits::default().bytes;
+        let bytes_max = default_bytes_max.min(self.spare_bytes(project).await? / COPIES);
 
-        let own =
+        let duplicate =
             |file: Option<&File>| file.map(File::try_clone).transpose().map_err(|error| unwritten(&error));
-        let files = Files { input: own(input)?, output: own(output)? };
+        let files = Files { input: duplicate(input)?, output: duplicate(output)? };
         self.reader.run(job, files, bytes_max).await.map_err(|failure| match failure {
             Failure::DiskFull => disk_full(),
             Failure::Io(why) => unwritten(&io::Error::other(why)),
-            Failure::TooLarge(why) if bytes_max < usual => disk_full().reason(why),
+            Failure::TooLarge(why) if bytes_max < default_bytes_max => disk_full().reason(why),
             Failure::Content(why) | Failure::TooLarge(why) => Problem::new(Code::BadContent, why),
             Failure::DigestMismatch(_) => Problem::new(Code::BadContent, failure.to_string())
                 .remedy("Copy or export it again. If you edited it, remove its line from the .mf file."),
@@ -143,6 +139,14 @@ pub fn may_be_on(state: &State, node: NodeId, project: ProjectId, file_name: &st
     let node = node.profile.name.clone();
     Err(Problem::from(Rejection::DataForbidden { what, node, country, forbidden })
         .remedy("Upload it to a node where it may be; for their addresses: scpctl node list"))
+}
+
+/// Runs work on the disk off the async threads.
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Problem> {
+    let result = spawn_blocking(work).await.map_err(|error| internal(&error.to_string()))?;
+    result.map_err(|error| unwritten(&error))
 }
 
 fn busy() -> Problem {

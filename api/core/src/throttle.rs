@@ -100,10 +100,10 @@ impl Throttle {
     /// Like [`Throttle::attempt`], but does not count an attempt.
     pub fn check(&self, user: &str, address: IpAddr) -> Result<(), Duration> {
         let table = self.table.lock().expect("nothing panics while it holds this lock");
-        let left = table
-            .get(&key(user, address))
-            .map(|entry| entry.wait(&self.backoff).saturating_sub(entry.last.elapsed()));
-        left.filter(|left| !left.is_zero()).map_or(Ok(()), Err)
+        let Some(failures) = table.get(&key(user, address)) else { return Ok(()) };
+
+        let left = failures.wait(&self.backoff).saturating_sub(failures.last.elapsed());
+        if left.is_zero() { Ok(()) } else { Err(left) }
     }
 
     /// Checks whether an attempt is allowed now, and otherwise returns the time to wait. An attempt counts as
@@ -115,22 +115,28 @@ impl Throttle {
         let failures = table.get(&key).copied().filter(|failures| now - failures.last < self.forget);
         let failures = failures.unwrap_or(Failures { count: 0, last: now });
         let since = now - failures.last;
-        if failures.count > 0 && since < failures.wait(&self.backoff) {
-            return Err(failures.wait(&self.backoff) - since);
+        let wait = failures.wait(&self.backoff);
+        if failures.count > 0 && since < wait {
+            return Err(wait - since);
         }
 
         if table.len() >= KEYS_MAX && !table.contains_key(&key) {
-            table.retain(|_, failures| now - failures.last < self.forget);
-            let oldest = table.iter().min_by_key(|(_, failures)| failures.last).map(|(key, _)| key.clone());
-            if table.len() >= KEYS_MAX
-                && let Some(oldest) = oldest
-            {
-                table.remove(&oldest);
-            }
+            self.make_room(&mut table, now);
         }
 
         table.insert(key, Failures { count: failures.count + 1, last: now });
         Ok(())
+    }
+
+    /// Removes the expired keys of a full table, or else its oldest key.
+    fn make_room(&self, table: &mut BTreeMap<Key, Failures>, now: Instant) {
+        table.retain(|_, failures| now - failures.last < self.forget);
+        let oldest = table.iter().min_by_key(|(_, failures)| failures.last).map(|(key, _)| key.clone());
+        if table.len() >= KEYS_MAX
+            && let Some(oldest) = oldest
+        {
+            table.remove(&oldest);
+        }
     }
 
     pub fn succeeded(&self, user: &str, address: IpAddr) {

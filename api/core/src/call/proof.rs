@@ -58,7 +58,10 @@ pub fn identify(proof: &Proof, state: &State, server: &Server, check: Check) -> 
         // server may have been removed.
         Proof::Socket | Proof::Operation(Actor::Local(_)) => return Ok(Identity::Local(cluster.node())),
         Proof::Treaty(visit) => {
-            if let (Check::Signature | Check::Enrolment, Some(limit)) = (check, visit.limit(state)) {
+            // A recheck is no new request, so it does not count against the treaty's rate limit.
+            if let Some(limit) = visit.limit(state)
+                && check != Check::Again
+            {
                 server.shared.visits.count(visit, limit)?;
             }
             return visit.judge(state, cluster.now()).map(Identity::Visitor);

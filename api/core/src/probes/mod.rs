@@ -106,13 +106,12 @@ impl<'a> Prober<'a> {
     pub fn knowing(mut self, contacts: &BTreeMap<NodeId, Contact>, servers_there: &BTreeSet<NodeId>) -> Self {
         self.silent.retain(|node| !matches!(contacts.get(node), Some(Contact::Answers(_))));
         self.lost = &self.silent - servers_there;
-        self.silent.extend(
-            contacts
-                .iter()
-                .filter(|(_, contact)| matches!(contact, Contact::Silent(_)))
-                .map(|(node, _)| node),
-        );
 
+        for (node, contact) in contacts {
+            if matches!(contact, Contact::Silent(_)) {
+                self.silent.insert(*node);
+            }
+        }
         self
     }
 
@@ -138,11 +137,8 @@ impl<'a> Prober<'a> {
             Recency::Seconds | Recency::Minute => self.gather(own.into_iter().chain(further).collect()).await,
         };
 
-        // Detect whether this node is cut off. It would still reach its own services, although their clients
-        // may not.
-        let mut others = self.state.nodes_up().filter(|node| node.id != self.cluster.node()).peekable();
-        let is_isolated = others.peek().is_some() && others.all(|node| self.silent.contains(&node.id));
-        let check = |service: Service| {
+        let is_isolated = self.is_isolated();
+        let judge = |service: Service| {
             let mut evidence = outcomes.evidence(self.state, &service, now);
             if is_isolated {
                 let why = texts::server_reaches_no_other_server();
@@ -152,7 +148,13 @@ impl<'a> Prober<'a> {
             let result = view::verdict::result(&service, &verdict, Names::Told);
             Checked { usage: outcomes.usage_of(&service), verdict, result, service }
         };
-        services.into_iter().map(check).collect()
+        services.into_iter().map(judge).collect()
+    }
+
+    /// Whether this node is cut off. It would still reach its own services, although their clients may not.
+    fn is_isolated(&self) -> bool {
+        let mut others = self.state.nodes_up().filter(|node| node.id != self.cluster.node()).peekable();
+        others.peek().is_some() && others.all(|node| self.silent.contains(&node.id))
     }
 
     pub async fn gather(&self, probes: Vec<Probe>) -> Outcomes {
@@ -160,20 +162,7 @@ impl<'a> Prober<'a> {
     }
 
     async fn gather_as(&self, probes: Vec<Probe>, recency: Recency) -> Outcomes {
-        let mut targets: BTreeMap<NodeId, BTreeSet<Target>> = BTreeMap::new();
-        let mut guests: BTreeMap<NodeId, BTreeSet<_>> = BTreeMap::new();
-        for (node, target) in probes {
-            match target {
-                // One query of the hypervisor covers all guests of a node.
-                Target::Guests(vms) => guests.entry(node).or_default().extend(vms),
-                target => drop(targets.entry(node).or_default().insert(target)),
-            }
-        }
-        for (node, vms) in guests {
-            targets.entry(node).or_default().insert(Target::Guests(vms));
-        }
-
-        let requests: Vec<(NodeId, RunProbes)> = targets
+        let requests: Vec<(NodeId, RunProbes)> = group_by_node(probes)
             .into_iter()
             .map(|(node, targets)| (node, RunProbes { targets: Vec::from_iter(targets), recency }))
             .collect();
@@ -205,4 +194,22 @@ impl<'a> Prober<'a> {
             Ok(Err(_)) | Err(_) => Err(no_answer),
         }
     }
+}
+
+fn group_by_node(probes: Vec<Probe>) -> BTreeMap<NodeId, BTreeSet<Target>> {
+    let mut targets: BTreeMap<NodeId, BTreeSet<Target>> = BTreeMap::new();
+    let mut guests: BTreeMap<NodeId, BTreeSet<_>> = BTreeMap::new();
+    for (node, target) in probes {
+        if let Target::Guests(vms) = target {
+            guests.entry(node).or_default().extend(vms);
+        } else {
+            targets.entry(node).or_default().insert(target);
+        }
+    }
+
+    // One query of the hypervisor covers all guests of a node.
+    for (node, vms) in guests {
+        targets.entry(node).or_default().insert(Target::Guests(vms));
+    }
+    targets
 }

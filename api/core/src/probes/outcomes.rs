@@ -29,7 +29,10 @@ impl Outcomes {
     pub fn add(&mut self, node: NodeId, targets: Vec<Target>, reply: Result<Vec<Outcome>, Finding>) {
         let outcomes = match reply {
             Ok(outcomes) => outcomes,
-            Err(finding) => return self.absent.extend([(node, finding)]),
+            Err(finding) => {
+                self.absent.insert(node, finding);
+                return;
+            }
         };
 
         for (target, outcome) in targets.into_iter().zip(outcomes) {
@@ -38,15 +41,16 @@ impl Outcomes {
                 continue;
             };
 
+            // The node answered for all its guests at once, but each service looks up its own guest.
             for vm in vms {
-                let own = match &outcome {
+                let guest_outcome = match &outcome {
                     Outcome::HaltedGuests(halted) if halted.contains(vm) => {
                         Outcome::Failed(texts::guest_off_or_paused_because())
                     }
                     Outcome::HaltedGuests(_) => Outcome::Passed,
                     other => other.clone(),
                 };
-                self.by_probe.insert((node, Target::Guests([*vm].into())), own);
+                self.by_probe.insert((node, Target::Guests([*vm].into())), guest_outcome);
             }
         }
     }
@@ -78,18 +82,12 @@ impl Outcomes {
             verdict: self.evidence(state, dependency, now).verdict(),
         };
 
-        let ways = |probes: &Vec<Probe>| -> Vec<Finding> {
-            probes.iter().filter_map(|probe| self.way(state, probe)).collect()
-        };
-        let no_directory =
-            if service.lacks_directory { Some(vec![Finding::Failed(Cause::NoDirectory)]) } else { None };
-
         Evidence {
             now,
             pause: service.pause,
             dependencies: service.dependencies.iter().map(dependency).collect(),
             checks: self.checks(state, service),
-            ways: service.ways.iter().map(ways).chain(no_directory).collect(),
+            ways: self.ways(state, service),
             traffic: service.pool.iter().flat_map(|pool| self.traffic(state, pool)).collect(),
             serves_since: service.serves_since,
         }
@@ -116,6 +114,17 @@ impl Outcomes {
             checks.insert(0, Finding::Failed(account.clone()));
         }
         checks
+    }
+
+    fn ways(&self, state: &State, service: &Service) -> Vec<Vec<Finding>> {
+        let mut ways: Vec<Vec<Finding>> = Vec::new();
+        for probes in &service.ways {
+            ways.push(probes.iter().filter_map(|probe| self.way(state, probe)).collect());
+        }
+        if service.lacks_directory {
+            ways.push(vec![Finding::Failed(Cause::NoDirectory)]);
+        }
+        ways
     }
 
     /// The finding about one way to a service; `None` if that way could not be tried.
@@ -148,7 +157,7 @@ impl Outcomes {
 
         match (target, outcome) {
             (_, Outcome::Passed) => Finding::Passed,
-            (Target::Share(id), Outcome::Share(usage)) => share(state, *id, usage),
+            (Target::Share(id), Outcome::Share(usage)) => share_finding(state, *id, usage),
             (Target::GuestBoot(_), _) => Finding::Pending(Cause::Check(texts::guest_booting().into())),
             (Target::Directory(name), Outcome::Failed(_)) => {
                 Finding::Failed(Cause::DirectoryUnavailable(name.clone()))
@@ -184,13 +193,13 @@ impl Outcomes {
     }
 }
 
-fn share(state: &State, id: ResourceId, usage: &ShareUsage) -> Finding {
+fn share_finding(state: &State, id: ResourceId, usage: &ShareUsage) -> Finding {
     let volume_mib = usage.volume_bytes >> 20;
     if usage.total_bytes.saturating_sub(usage.used_bytes) < FREE_BYTES_MIN {
         Finding::Failed(Cause::ShareFull { volume_mib })
     } else if usage.used_inodes >= usage.total_inodes {
         Finding::Failed(Cause::NoInode { volume_mib })
-    } else if state.spec_of::<Volume>(id).is_some_and(|volume| volume.size_mib << 20 > usage.volume_bytes) {
+    } else if state.spec_of::<Volume>(id).is_some_and(|volume| (volume.size_mib << 20) > usage.volume_bytes) {
         Finding::Pending(Cause::Check(texts::file_system_being_enlarged().into()))
     } else {
         Finding::Passed

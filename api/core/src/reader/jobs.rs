@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use data_encoding::BASE64;
 use scp_client::{problem::shown, v1};
 use scp_formats::{
-    Settings, Upload, Workspace,
+    Prepared, Settings, Upload, Workspace,
     ovf::{descriptor, manifest},
     prepare_upload,
     push::Plan,
@@ -39,65 +39,69 @@ pub struct Analysis {
     pub dumps: Vec<String>,
 }
 
-fn json(result: &impl Serialize) -> Result<String, Failure> {
+fn to_json(result: &impl Serialize) -> Result<String, Failure> {
     Ok(serde_json::to_string(result).map_err(io::Error::other)?)
 }
 
 impl Job {
-    pub(super) fn execute(
-        self,
-        Files { input, output }: Files,
-        workspace: Workspace,
-    ) -> Result<String, Failure> {
+    pub(super) fn execute(self, files: Files, workspace: Workspace) -> Result<String, Failure> {
         let missing = || Failure::Io("the job lacks a file".into());
-        let input = input.ok_or_else(missing);
+        let Files { input, output } = files;
+        let prepare = |name: String, flags: Settings| -> Result<Prepared, Failure> {
+            let file = Arc::new(input.ok_or_else(missing)?);
+            Ok(prepare_upload(&Upload { file, name }, flags, workspace)?)
+        };
+
         match self {
             Self::Analyse { file_name, flags, apps } => {
-                let prepared =
-                    prepare_upload(&Upload { file: Arc::new(input?), name: file_name }, *flags, workspace)?;
-                let name =
-                    prepared.stated.name.as_ref().or(prepared.default_name.as_ref()).map(Name::to_string);
-                let before = name.as_ref().and_then(|name| apps.get(name));
-
-                let mut dumps = prepared.package.dumps();
-                let prepared = prepared.with_compose(before)?;
-                if prepared.is_composed() {
-                    // If a service mounts an SQL file, do not offer that file as a dump to import, because
-                    // importing would remove it from the package.
-                    let mounted = prepared.package.dumps();
-                    dumps.retain(|dump| !mounted.contains(dump));
-                }
-
-                json(&Analysis {
-                    files: prepared.package.file_count() as u64,
-                    unpacked_bytes: prepared.package.size_bytes(),
-                    dumps,
-                    advice: serde_json::to_value(prepared.analyse(None)?).map_err(io::Error::other)?,
-                    plan: Plan::new(&prepared, before).map_err(|error| error.message),
-                    name,
-                    sources: prepared.sources,
-                    warnings: prepared.warnings,
-                })
+                let prepared = prepare(file_name, *flags)?;
+                to_json(&analyse(prepared, &apps)?)
             }
             Self::Pack { file_name, flags, before, dump } => {
-                let mut prepared =
-                    prepare_upload(&Upload { file: Arc::new(input?), name: file_name }, *flags, workspace)?;
+                let mut prepared = prepare(file_name, *flags)?;
                 if let Some(path) = dump {
                     prepared.package.take_dump(&path)?;
                 }
                 let prepared = prepared.with_compose(before.as_deref())?;
                 let plan = Plan::new(&prepared, before.as_deref())?;
                 prepared.write(&output.ok_or_else(missing)?)?;
-                json(&plan)
+                to_json(&plan)
             }
             Self::ExtractDump { file_name, flags, path } => {
-                let mut prepared =
-                    prepare_upload(&Upload { file: Arc::new(input?), name: file_name }, *flags, workspace)?;
-                json(&io::copy(&mut prepared.package.take_dump(&path)?, &mut output.ok_or_else(missing)?)?)
+                let mut prepared = prepare(file_name, *flags)?;
+                let mut dump = prepared.package.take_dump(&path)?;
+                let mut output = output.ok_or_else(missing)?;
+                let size_bytes = io::copy(&mut dump, &mut output)?;
+                to_json(&size_bytes)
             }
-            Self::ReadDescriptor(read) => json(&read_descriptor(&read)?),
+            Self::ReadDescriptor(read) => to_json(&read_descriptor(&read)?),
         }
     }
+}
+
+fn analyse(prepared: Prepared, apps: &BTreeMap<String, v1::App>) -> Result<Analysis, Failure> {
+    let name = prepared.stated.name.as_ref().or(prepared.default_name.as_ref()).map(Name::to_string);
+    let before = name.as_ref().and_then(|name| apps.get(name));
+
+    let mut dumps = prepared.package.dumps();
+    let prepared = prepared.with_compose(before)?;
+    if prepared.is_composed() {
+        // If a service mounts an SQL file, do not offer that file as a dump to import, because
+        // importing would remove it from the package.
+        let mounted = prepared.package.dumps();
+        dumps.retain(|dump| !mounted.contains(dump));
+    }
+
+    Ok(Analysis {
+        files: prepared.package.file_count() as u64,
+        unpacked_bytes: prepared.package.size_bytes(),
+        dumps,
+        advice: serde_json::to_value(prepared.analyse(None)?).map_err(io::Error::other)?,
+        plan: Plan::new(&prepared, before).map_err(|error| error.message),
+        name,
+        sources: prepared.sources,
+        warnings: prepared.warnings,
+    })
 }
 
 fn read_descriptor(read: &v1::OvfRead) -> Result<v1::OvfContents, Failure> {

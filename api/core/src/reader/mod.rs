@@ -166,8 +166,8 @@ impl Reader {
         bytes_max: u64,
     ) -> Result<T, Failure> {
         let Some(program) = self.program else {
-            let order = ChildInput { job, bytes_max, directory: self.directory.clone() };
-            let result = on_thread(move || order.execute(files)).await?.report()?;
+            let input = ChildInput { job, bytes_max, directory: self.directory.clone() };
+            let result = on_thread(move || input.execute(files)).await?.report()?;
             return Ok(serde_json::from_str(&result).map_err(io::Error::other)?);
         };
 
@@ -179,7 +179,9 @@ impl Reader {
 
         // A full server fails the writes to a temporary disk only now.
         let flush = move || {
-            disk.map_or(Ok(()), |disk| fscrypt::flush(&disk.path()))?;
+            if let Some(disk) = disk {
+                fscrypt::flush(&disk.path())?;
+            }
             output.map_or(Ok(()), |file| file.sync_data())
         };
         on_thread(flush).await??;
@@ -196,7 +198,7 @@ impl ChildInput {
         let mut written = Codes::default();
         let result = written.record(|| self.job.execute(files, workspace));
 
-        // Reading words many sentences that do not reach the result.
+        // A job writes many sentences that do not reach its result, so keep only the codes of those that do.
         let codes = match &result {
             Ok(json) => written.of(strings(&serde_json::from_str(json).unwrap_or_default())),
             Err(failure) => written.of([failure.to_string().as_str()]),
@@ -210,23 +212,23 @@ async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
     Ok(ended.map_err(io::Error::other)?)
 }
 
-async fn in_child(program: Program, order: ChildInput, files: Files) -> Result<Outcome, Failure> {
-    let order = serde_json::to_vec(&order).map_err(io::Error::other)?;
-    let (mut socket, theirs) = UnixStream::pair()?;
-    let theirs = theirs.into_std()?;
-    theirs.set_nonblocking(false)?;
+async fn in_child(program: Program, input: ChildInput, files: Files) -> Result<Outcome, Failure> {
+    let input = serde_json::to_vec(&input).map_err(io::Error::other)?;
+    let (mut socket, child_end) = UnixStream::pair()?;
+    let child_end = child_end.into_std()?;
+    child_end.set_nonblocking(false)?;
 
     let stdio = |file: Option<File>| file.map_or_else(Stdio::null, Stdio::from);
     let mut command = tokio::process::Command::from(program()?);
     // Shrink mimalloc's arena, or it would reserve a GiB before the memory limit is set.
     command.arg(COMMAND).env("MIMALLOC_ARENA_RESERVE", "32MiB").kill_on_drop(true);
-    command.stdin(stdio(files.input)).stdout(OwnedFd::from(theirs)).stderr(stdio(files.output));
+    command.stdin(stdio(files.input)).stdout(OwnedFd::from(child_end)).stderr(stdio(files.output));
     let ended = wait(command.spawn()?, Limit::Deadline(READ_WITHIN));
 
     // Drop `command` to close our copy of the child's end of the socket.
     drop(command);
     let exchange = async move {
-        socket.write_all(&order).await?;
+        socket.write_all(&input).await?;
         socket.shutdown().await?;
         let mut result = Vec::new();
         socket.take(RESULT_BYTES_MAX).read_to_end(&mut result).await?;

@@ -27,12 +27,13 @@ use crate::{
 const RESUMED_WITHIN: Duration = Duration::from_secs(900);
 
 pub fn is_upload(method: &Method, route: &str) -> bool {
-    *method == Method::PUT
-        && matches!(
-            route,
-            "/v1/images/{image}" | "/v1/packages/{id}" | "/v1/files/{id}" | "/v1/volumes/{name}/files"
-        )
-        || *method == Method::POST && route == "/v1/packages"
+    match route {
+        "/v1/images/{image}" | "/v1/packages/{id}" | "/v1/files/{id}" | "/v1/volumes/{name}/files" => {
+            *method == Method::PUT
+        }
+        "/v1/packages" => *method == Method::POST,
+        _ => false,
+    }
 }
 
 /// Returns an upload's byte stream, and its slot among the node's concurrent uploads.
@@ -48,11 +49,11 @@ pub fn receive_within(
     request: Request,
     length: RangeInclusive<u64>,
 ) -> Result<(Slot, ByteStream), Problem> {
-    let idle = request
-        .extensions()
-        .get()
-        .map_or(call.server.shared.options.idle_timeout, |Resumable| RESUMED_WITHIN);
-    Ok((upload_place(call, holder)?, Box::pin(bounded(request.into_body(), length, idle))))
+    let is_resumable = request.extensions().get::<Resumable>().is_some();
+    let idle = if is_resumable { RESUMED_WITHIN } else { call.server.shared.options.idle_timeout };
+
+    let slot = upload_place(call, holder)?;
+    Ok((slot, Box::pin(bounded(request.into_body(), length, idle))))
 }
 
 pub fn upload_place(call: &Call, holder: Holder) -> Result<Slot, Problem> {
@@ -84,6 +85,7 @@ fn bounded(
     length: RangeInclusive<u64>,
     idle: Duration,
 ) -> impl Stream<Item = io::Result<Bytes>> + Send {
+    // `left` counts down from the greatest length. The body may end once only the optional bytes are left.
     let optional = length.end() - length.start();
     let start = Some((body.into_data_stream(), *length.end()));
     stream::unfold(start, move |rest: Option<(BodyDataStream, u64)>| async move {

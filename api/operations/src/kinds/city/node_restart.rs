@@ -49,13 +49,13 @@ impl Steps for NodeRestartSteps {
 }
 
 pub(crate) fn admit(call: &Call, restart: &mut NodeRestart) -> Result<Workflow, Problem> {
-    let node = find(call, &restart.node)?;
+    let node = find_managed_node(call, &restart.node)?;
     restart.node = node.id.to_string();
     let work = NodeRestartSteps::work(call, Subject::Node(node.id), node.profile.name.clone());
     Ok(Workflow { lock: Some(LOCK.into()), ..work })
 }
 
-fn find<'a>(call: &'a Call, text: &str) -> Result<&'a Node, Problem> {
+fn find_managed_node<'a>(call: &'a Call, text: &str) -> Result<&'a Node, Problem> {
     call.may(Action::NodeManage, Scope::City)?;
     call.state.find_node(text).ok_or_else(|| Problem::not_found("node", text))
 }
@@ -67,30 +67,36 @@ pub(crate) async fn reboot(
     restart: &NodeRestart,
 ) -> Result<(), Error> {
     let client = host.client().await?;
-    let node = find(&run.call, &server.id)?.id;
-    let before = match host.checkpoint("boot") {
-        Some(saved) if host.was_published() => saved,
-        _ => {
-            let current = boot_id(run, node).await?;
-            host.save("boot", &current).await?;
-            current
-        }
+    let node = find_managed_node(&run.call, &server.id)?.id;
+    let boot_id_before = if let Some(saved) = host.checkpoint("boot")
+        && host.was_published()
+    {
+        saved
+    } else {
+        let current = boot_id(run, node).await?;
+        host.save("boot", &current).await?;
+        current
     };
 
     let vms = if restart.leave_vms { LeftVms::Wait } else { LeftVms::StartElsewhere };
-    let request = RebootOnce { boot_id: before, vms };
-    let is_confirmed = !host.was_published() && order(run, node, &server.name, &request).await?;
-    let is_confirmed = AtomicBool::new(is_confirmed);
+    let request = RebootOnce { boot_id: boot_id_before, vms };
+    let is_confirmed = AtomicBool::new(false);
+    if !host.was_published() {
+        let confirmed = request_reboot(run, node, &server.name, &request).await?;
+        is_confirmed.store(confirmed, Ordering::Relaxed);
+    }
+
     until(host, &server.name, "check the server's console", || async {
         let seen = client.get_node(&server.id).await?;
         let is_up = seen.phase != v1::NodePhase::Down
             && seen.live.is_none_or(|live| live.heard_ms_ago < HEARD_WITHIN_MS);
 
+        // This is `None` while the server does not answer.
         let has_booted = boot_id(run, node).await.ok().map(|id| id != request.boot_id);
         if has_booted == Some(false) && !is_confirmed.load(Ordering::Relaxed) {
             let again = async {
                 may_restart(client, server).await?;
-                order(run, node, &server.name, &request).await.map_err(Error::from)
+                request_reboot(run, node, &server.name, &request).await.map_err(Error::from)
             };
 
             match again.await {
@@ -111,7 +117,7 @@ async fn boot_id(run: &Run, node: NodeId) -> Result<String, Problem> {
 }
 
 /// Requests a reboot, and returns whether the server confirmed it. The server may go down before it answers.
-async fn order(run: &Run, node: NodeId, name: &str, request: &RebootOnce) -> Result<bool, Problem> {
+async fn request_reboot(run: &Run, node: NodeId, name: &str, request: &RebootOnce) -> Result<bool, Problem> {
     // This update fails if the attempt was cancelled or replaced, which keeps such an attempt from rebooting the server.
     run.update(OperationUpdate::Publish).await?;
 

@@ -26,7 +26,7 @@ use scp_client::{
 };
 use scp_model::{
     Command, NodeId, Subject,
-    backup::target::{ChangeTarget, RecoveryChoice, RepositoryKey, TargetChange},
+    backup::target::{ChangeTarget, RecoveryChoice, TargetChange},
     operation::{OperationKind, OperationProgress, OperationUpdate, Workflow},
 };
 use scp_state::{
@@ -124,16 +124,20 @@ fn show_wait(run: &Run, reason: String) {
 /// Sums the data to restore. The disks of a VM share one backup, which counts once.
 fn total_bytes(state: &State, plan: &[LostObject]) -> u64 {
     let mut counted = BTreeSet::new();
-    let bytes = plan.iter().filter_map(|object| match (&object.source, object.subject) {
-        (RecoverySource::Backup(_), Subject::Image(id)) => {
-            Some(state.compute.images.get(&id)?.content.size_bytes)
+    let mut bytes = 0;
+    for object in plan {
+        let RecoverySource::Backup(source) = &object.source else { continue };
+        if let Subject::Image(id) = object.subject {
+            bytes += state.compute.images.get(&id).map_or(0, |image| image.content.size_bytes);
+            continue;
         }
-        (RecoverySource::Backup(source), _) => {
-            counted.insert(source.entry.snapshot).then_some(source.entry.backup.data_bytes)
+
+        let is_new = counted.insert(source.entry.snapshot);
+        if is_new {
+            bytes += source.entry.backup.data_bytes;
         }
-        _ => None,
-    });
-    bytes.sum()
+    }
+    bytes
 }
 
 impl Recovery<'_> {
@@ -146,7 +150,7 @@ impl Recovery<'_> {
                 !self.failed.contains_key(&lost.subject) && !self.done.contains(&lost.subject)
             });
 
-            let round = self.round(&plan).await;
+            let round = self.run_round(&plan).await;
             if round.has_progress {
                 idle = Duration::ZERO;
                 continue;
@@ -159,23 +163,13 @@ impl Recovery<'_> {
                 return self.hand_over(node).await;
             }
 
-            // Clear the backup target's pending-recovery state as soon as its repositories have been listed.
-            // That lets new backups of the restored services start, even while other objects still wait.
-            let pending = self.run.call.state.backups.lineage.recovery.clone();
-            let is_unlisted = |key: &RepositoryKey| Some(&key.target) == pending.as_ref();
-            let is_early = plan
-                .iter()
-                .any(|lost| matches!(&lost.source, RecoverySource::Unlisted(key) if is_unlisted(key)));
-            if let Some(target) = pending
-                && !is_early
-            {
-                let end = ChangeTarget { target, change: TargetChange::EndRecovery };
-                self.run.commit(Command::ChangeTarget(Box::new(end))).await?;
-            }
+            self.end_pending_recovery(&plan).await?;
 
             let awaited = if idle < IDLE_MAX { round.waiting.first() } else { None };
             let Some((_, why)) = awaited else {
-                round.waiting.iter().for_each(|(subject, why)| self.fail(*subject, why));
+                for (subject, why) in &round.waiting {
+                    self.fail(*subject, why);
+                }
                 return Ok(());
             };
 
@@ -185,7 +179,21 @@ impl Recovery<'_> {
         }
     }
 
-    async fn round(&mut self, plan: &[LostObject]) -> Round {
+    /// Clears the backup target's pending-recovery state as soon as its repositories have been listed.
+    /// That lets new backups of the restored services start, even while other objects still wait.
+    async fn end_pending_recovery(&mut self, plan: &[LostObject]) -> Result<(), Problem> {
+        let Some(target) = self.run.call.state.backups.lineage.recovery.clone() else { return Ok(()) };
+        let is_unlisted =
+            |lost: &LostObject| matches!(&lost.source, RecoverySource::Unlisted(key) if key.target == target);
+        if plan.iter().any(is_unlisted) {
+            return Ok(());
+        }
+
+        let end = ChangeTarget { target, change: TargetChange::EndRecovery };
+        self.run.commit(Command::ChangeTarget(Box::new(end))).await
+    }
+
+    async fn run_round(&mut self, plan: &[LostObject]) -> Round {
         self.postponed.retain(|subject, _| plan.iter().any(|lost| lost.subject == *subject));
         let mut round = Round::default();
         let total = self.run.live.borrow().progress.done_bytes + total_bytes(&self.run.call.state, plan);
@@ -193,7 +201,9 @@ impl Recovery<'_> {
             let outcome = self.advance(object, total).await;
             round.has_progress |= matches!(outcome, Outcome::Done | Outcome::Failed(_));
             match outcome {
-                Outcome::Done => drop(self.done.insert(object.subject)),
+                Outcome::Done => {
+                    self.done.insert(object.subject);
+                }
                 Outcome::Failed(why) => self.fail(object.subject, &why),
                 Outcome::Waits(why) => round.waiting.push((object.subject, why)),
                 Outcome::Elsewhere(node) => round.elsewhere = round.elsewhere.or(Some(node)),
@@ -248,15 +258,16 @@ impl Recovery<'_> {
     }
 
     async fn restore(&mut self, subject: Subject, backup: &ChosenBackup, total_bytes: u64) -> Outcome {
-        if let Some((_, why)) =
-            self.postponed.get(&subject).filter(|(since, _)| since.elapsed() < RETRY_INTERVAL)
+        if let Some((since, why)) = self.postponed.get(&subject)
+            && since.elapsed() < RETRY_INTERVAL
         {
             return Outcome::Waits(why.clone());
         }
 
-        self.run
-            .live
-            .send_modify(|live| (live.report.waiting_for, live.progress.total_bytes) = (None, total_bytes));
+        self.run.live.send_modify(|live| {
+            live.report.waiting_for = None;
+            live.progress.total_bytes = total_bytes;
+        });
 
         let restored = Box::pin(self.reader.restore(self.run, subject, backup, &self.choice)).await;
         let Err(problem) = restored else { return Outcome::Done };

@@ -82,6 +82,14 @@ async fn an_open_request_takes_a_reason_and_keeps_it() {
 }
 
 #[tokio::test]
+async fn the_reason_stays_once_an_approver_has_agreed() {
+    let city = guarded().await;
+    let number = request_access(&city, "a citizen asked").await["number"].to_string();
+    approve(&city, "auditor", &number).await.ok();
+    assert_eq!(request_access(&city, "something else").await["reason"], "a citizen asked");
+}
+
+#[tokio::test]
 async fn an_emergency_access_can_be_closed_after_its_rule_was_switched_off() {
     for closer in ["manager", "admin"] {
         let city = guarded().await;

@@ -15,7 +15,7 @@ pub struct SetTwoPersonRule {
 }
 
 /// Opens an approval request, unless the actor already has an equal request, which from level 5 on takes a new
-/// reason. The command's index becomes the request's number.
+/// reason until somebody agrees. The command's index becomes the request's number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestApproval {
     pub need: ApprovalNeed,

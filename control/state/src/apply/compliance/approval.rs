@@ -183,7 +183,8 @@ impl Effect for RequestApproval {
             && !open.is_emergency
         {
             let has_new_reason = !self.reason.is_empty() && self.reason != open.reason;
-            if has_new_reason && change.state.level >= Level::FIFTH {
+            // An agreement is given for the reason that the approver has read.
+            if has_new_reason && open.agreed.is_empty() && change.state.level >= Level::FIFTH {
                 let explained = Approval { reason: self.reason.clone(), ..open.clone() };
                 change.state.tenancy.approvals.insert(number, explained);
                 change.approval_event(need.project, requested(number));

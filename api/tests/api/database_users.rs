@@ -92,3 +92,50 @@ async fn the_user_of_an_application_is_not_replaced_removed_or_made_read_only() 
         assert!(refused.to_string().contains("the application shop"), "{refused}");
     }
 }
+
+#[tokio::test]
+async fn an_application_leaves_the_trash_only_if_its_user_can_write() {
+    let city = city().await;
+    push(&city, "member", "shop", bound_as("ledger")).await.ok();
+    city.delete("member", "/v1/apps/shop").await.ok();
+    change(&city, json!({ "read_only": { "ledger": true } })).await.ok();
+
+    let refused = city.post("member", "/v1/trash/shop/restore", json!({})).await.problem("wrong_state");
+    assert!(refused.to_string().contains("scpctl db user set ledger ledger --read-write"), "{refused}");
+
+    change(&city, json!({ "read_only": { "ledger": false } })).await.ok();
+    city.post("member", "/v1/trash/shop/restore", json!({})).await.ok();
+}
+
+async fn dry_run(city: &FakeCity, path: &str, body: Value) -> Value {
+    let requests = json!([{ "method": "PATCH", "path": path, "body": body }]);
+    city.post("member", "/v1/dry-run", json!({ "requests": requests })).await.ok()
+}
+
+#[tokio::test]
+async fn a_dry_run_announces_that_a_user_stops_writing() {
+    let result = dry_run(&city().await, LEDGER, json!({ "read_only": { "ledger": true } })).await;
+    assert_eq!(result["consequences"][0]["effect"], "interrupts");
+}
+
+#[tokio::test]
+async fn a_dry_run_answers_a_right_guess_at_a_secret_like_a_wrong_one() {
+    let city = city().await;
+    let mut settings = bound_as("ledger");
+    settings["env"] = json!({ "TOKEN": PASSWORD });
+    push(&city, "member", "shop", settings).await.ok();
+
+    let requests = |guess: &str| {
+        [
+            (LEDGER, json!({ "user": { "name": "reports", "password": guess } })),
+            (LEDGER, json!({ "rotate": { "name": "reports", "password": guess } })),
+            ("/v1/apps/shop", json!({ "env": { "TOKEN": guess } })),
+            ("/v1/apps/shop", json!({ "bind": [{ "database": "ledger", "password": guess }] })),
+        ]
+    };
+    for ((path, right), (_, wrong)) in requests(PASSWORD).into_iter().zip(requests("a guess that is wrong")) {
+        let result = dry_run(&city, path, right).await;
+        assert_eq!(result["refusal"], Value::Null);
+        assert_eq!(result, dry_run(&city, path, wrong).await);
+    }
+}

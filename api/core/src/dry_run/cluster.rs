@@ -250,8 +250,9 @@ impl Credentials for DryCluster {
     }
 
     /// Leaves the secret unencrypted, because the real node would create the project's key. The copy is never stored.
+    /// The added space keeps a right guess from equalling the stored secret in a city without encryption.
     async fn seal_secret(&self, _: KeyName, value: String) -> Result<String, ClusterError> {
-        Ok(value)
+        Ok(format!("{value} "))
     }
 
     fn certificate(&self) -> Result<String, ClusterError> {

@@ -18,11 +18,17 @@ pub struct Look<'a> {
     pub project: Option<ProjectId>,
     /// The resource that the request changes; `None` if it creates one.
     pub changed: Option<ResourceId>,
+    pub is_dry_run: bool,
 }
 
 impl<'a> Look<'a> {
     pub fn new(state: &'a State, project: Option<ProjectId>) -> Self {
-        Self { state, project, changed: None }
+        Self { state, project, changed: None, is_dry_run: false }
+    }
+
+    /// What to store for a secret that the request gives. A dry run adds a mark, so that it never confirms a guess as "no change".
+    pub fn secret(&self, given: &str) -> String {
+        if self.is_dry_run { format!("{given}\u{FFFF}") } else { given.to_owned() }
     }
 
     pub fn find(&self, kind: Kind, text: &str) -> Result<ResourceId, Unusable> {

@@ -82,7 +82,9 @@ pub(crate) async fn start_operation(
         let Admitted { mut work, output_bytes } = admit(&call, &mut request)?;
         scp_operations::has_no_rival(&call, id, &Work::Workflow(work.clone()))?;
 
-        if let Request::DumpImport(import) = &request {
+        if let Request::DumpImport(import) = &request
+            && !call.is_dry_run()
+        {
             check_password(&call, &import.into)?;
         }
         if let (Request::Push(push), Some(project)) = (&request, work.project) {

@@ -14,13 +14,16 @@ use scp_api_core::{
 };
 use scp_model::{
     Command, Kind, Level, ProjectId, Subject,
+    app::{Binding, Template},
     command::{MoveToTrash, PurgeFromTrash, RestoreFromTrash, SetProtection, SetTrashRetention},
+    database::Database,
     resource::{Resource, Spec, trash::PurgeReason},
     vm::Vm,
 };
 use scp_state::State;
 use utoipa_axum::router::OpenApiRouter;
 
+use super::resource::reference;
 use crate::{
     body::{Body, Params},
     page::{ByProject, Filter, NoPhase},
@@ -222,10 +225,27 @@ pub(crate) async fn restore_trash_entry(
     let name = body.name.as_deref().and_then(|name| invalid.name("name", name));
     invalid.finish()?;
 
+    if let Spec::App(app) = &entry.spec {
+        check_users_write(&call.state, &app.template)?;
+    }
+
     let wanted = name.as_ref().unwrap_or(entry.trash_name()).to_string();
     let restored = call.commit(Command::RestoreFromTrash(RestoreFromTrash { subject, name })).await;
     restored.map_err(|problem| with_remedy(problem, subject, &wanted))?;
     call.no_content()
+}
+
+/// Refuses an application whose database user has become read-only while it was in the trash.
+fn check_users_write(state: &State, template: &Template) -> Result<(), Problem> {
+    for Binding { database: id, user, .. } in template.databases.values() {
+        if state.spec_of::<Database>(*id).is_some_and(|database| database.read_only_users.contains(user)) {
+            let database = reference(state, Kind::Database, *id).name;
+            let command = format!("scpctl db user set {database} {user} --read-write");
+            return Err(Problem::new(Code::WrongState, texts::login_user_is_read_only(user))
+                .remedy(texts::login_let_user_write().colon(&command)));
+        }
+    }
+    Ok(())
 }
 
 /// Replaces a problem's remedy with one that fits a restore from the trash, because the default remedies

@@ -76,6 +76,7 @@ scp_model::catalogue! {
     would_open_to_outside(object) = "{object} becomes reachable from outside its network";
     would_close_to_outside(object) = "{object} is no longer reachable from outside its network";
     would_remove_database_user(object, user) = "programs that log in to {object} as {user} lose their access. The user's tables stay";
+    would_end_writes_of_user(object, user) = "programs that log in to {object} as {user} lose their sessions, and can then only read";
     would_change_database_password(object, user) = "programs that log in to {object} with the present password of {user} lose their access";
     would_import_dump(object) = "the dump can replace existing tables of {object}";
 

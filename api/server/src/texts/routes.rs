@@ -192,6 +192,7 @@ scp_model::catalogue! {
 
     login_user_of_app(user, app) = "{user} is the login of the application {app}, which would lose its database";
     login_choose_other_user() = "Choose another user, or unbind the database first";
+    login_let_user_write() = "Let the user write first";
     login_user_is_read_only(user) = "{user} is read-only, and an application needs a user who can write";
     at_least_characters_needed(password_characters_min) = "at least {password_characters_min} characters are needed";
     has_two_passwords_already_finish(value) = "{value} has two passwords already; finish or cancel that rotation first";

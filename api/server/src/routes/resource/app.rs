@@ -199,7 +199,7 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
         template.package != old_package || template.program.is_pulled() || template.program.is_composed();
     template.program.honours_image = template.program.runtime == Runtime::Oci && (honoured_image || is_new);
     change_serving(&mut template.program, body, invalid);
-    change_env(template, body, invalid);
+    change_env(look, template, body, invalid);
 
     template.memory_mib = body.memory_mib.unwrap_or(template.memory_mib);
     template.vcpus = body.vcpus.unwrap_or(template.vcpus);
@@ -232,14 +232,15 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     }
 }
 
-fn change_env(template: &mut Template, body: &v1::AppChange, invalid: &mut Invalid) {
+fn change_env(look: &Look<'_>, template: &mut Template, body: &v1::AppChange, invalid: &mut Invalid) {
     for (name, value) in &body.env {
         invalid.check(name != "PORT" || value.is_none(), "env", texts::platform_sets_port());
+        let value = value.as_deref().map(|value| look.secret(value));
         let is_new = value.is_some() && value.as_ref() != template.env.get(name);
         let is_lost = SHELL_VARIABLES.contains(&name.as_str()) && template.program.runtime != Runtime::Oci;
         invalid.check(!(is_new && is_lost), "env", texts::shell_sets_variable(name));
         match value {
-            Some(value) => template.env.insert(name.clone(), value.clone()),
+            Some(value) => template.env.insert(name.clone(), value),
             None => template.env.remove(name),
         };
     }
@@ -328,7 +329,8 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
     let schema = asked.schema.as_deref().or(before.map(|binding| binding.schema.as_str()));
     let schema = invalid.take("bind.schema", find_name(schema, database.schemas.iter()));
 
-    let password = asked.password.clone().or_else(|| before.map(|binding| binding.password.clone()));
+    let given = asked.password.as_deref().map(|password| look.secret(password));
+    let password = given.or_else(|| before.map(|binding| binding.password.clone()));
     let scheme = asked
         .scheme
         .clone()

@@ -257,7 +257,7 @@ impl Served for Database {
         changed.durability = body.durability.map_or(self.durability, durability);
 
         let name = |text: &str| Name::new(text).map_err(|error| error.to_string());
-        users::change(&mut changed, body, invalid)?;
+        users::change(look, &mut changed, body, invalid)?;
         settings::change(&mut changed, body, invalid);
 
         changed.full_after = body.backup_after.map_or(self.full_after, |after| after.0);

@@ -354,7 +354,8 @@ async fn change<T: Served>(
         return shown_again::<T>(&call, key);
     }
 
-    let look = Look { changed: Some(key.id), ..Look::new(&call.state, project) };
+    let look =
+        Look { changed: Some(key.id), is_dry_run: call.is_dry_run(), ..Look::new(&call.state, project) };
     let before = T::of(&resource.spec).expect("it was looked for among its kind");
     let spec = before.changed(&look, &body, &mut invalid);
     invalid.finish()?;

@@ -50,6 +50,10 @@ pub(super) fn report(out: &mut Report<'_>) {
                 }
                 Some(_) => {}
             }
+
+            if new.read_only_users.contains(user) && !old.read_only_users.contains(user) {
+                out.add(Effect::Interrupts, &database, texts::would_end_writes_of_user(&database, user));
+            }
         }
     }
 

@@ -10,6 +10,7 @@ use scp_model::{
     app::Binding,
     database::{Database, DatabaseStatus, Engine, verifiers},
 };
+use scp_operations::admission::resource::Look;
 use scp_state::State;
 use sha1::{Digest as _, Sha1};
 
@@ -22,10 +23,7 @@ const ROUNDS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not 0");
 /// Computes a password verifier in the engine's stored format. `beside` is another verifier that must be
 /// valid at the same time, during a password rotation.
 pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> Result<String, Text> {
-    if password.chars().count() < PASSWORD_CHARACTERS_MIN {
-        return Err(texts::at_least_characters_needed(&PASSWORD_CHARACTERS_MIN));
-    }
-
+    check_length(password)?;
     Ok(match engine {
         Engine::Postgres => {
             // Reuse the other verifier's salt, because SCRAM sends the client a single salt before the server
@@ -37,6 +35,24 @@ pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> 
         // random.
         Engine::Mysql => format!("*{}", HEXUPPER.encode(&Sha1::digest(Sha1::digest(password)))),
     })
+}
+
+/// The verifier of a password that may be a guess at the present one.
+fn verifier_to_store(
+    look: &Look<'_>,
+    engine: Engine,
+    password: &str,
+    beside: Option<&str>,
+) -> Result<String, Text> {
+    check_length(password)?;
+    verifier(engine, &look.secret(password), beside)
+}
+
+fn check_length(password: &str) -> Result<(), Text> {
+    if password.chars().count() < PASSWORD_CHARACTERS_MIN {
+        return Err(texts::at_least_characters_needed(&PASSWORD_CHARACTERS_MIN));
+    }
+    Ok(())
 }
 
 /// Whether the database's proxy would accept this password of a user.
@@ -78,12 +94,14 @@ pub(super) fn row_security(status: &DatabaseStatus) -> BTreeMap<String, Vec<Stri
 }
 
 pub(super) fn change(
+    look: &Look<'_>,
     database: &mut Database,
     body: &v1::DatabaseChange,
     invalid: &mut Invalid,
 ) -> Option<()> {
     if let Some(user) = &body.user {
-        let verifier = invalid.take("user.password", verifier(database.engine, &user.password, None));
+        let verifier =
+            invalid.take("user.password", verifier_to_store(look, database.engine, &user.password, None));
         let name = invalid.take("user.name", Name::new(user.name.as_str()))?;
         database.users.insert(name, verifier?);
     }
@@ -97,7 +115,7 @@ pub(super) fn change(
         }
     }
     if let Some(user) = &body.rotate {
-        invalid.take("rotate", rotate(database, user))?;
+        invalid.take("rotate", rotate(look, database, user))?;
     }
 
     // During a rotation, the new verifier is at position 0 and the old one at 1.
@@ -158,10 +176,10 @@ fn stored_verifiers<'a>(database: &'a mut Database, user: &str) -> Result<&'a mu
         .ok_or_else(|| scp_client::texts::there_is_no(&scp_model::texts::named_user(&user)).into())
 }
 
-fn rotate(database: &mut Database, user: &v1::DatabaseUser) -> Result<(), Text> {
+fn rotate(look: &Look<'_>, database: &mut Database, user: &v1::DatabaseUser) -> Result<(), Text> {
     let engine = database.engine;
     let stored = stored_verifiers(database, &user.name)?;
-    let new = verifier(engine, &user.password, Some(stored))?;
+    let new = verifier_to_store(look, engine, &user.password, Some(stored))?;
     let present: Vec<&str> = verifiers(stored).collect();
     match present[..] {
         // This is a retry of the same request.

@@ -75,8 +75,8 @@ pub(crate) async fn take(
     }
 
     origin.class = kept_class(call, &about, project)?;
-    let list =
-        source.piece(about.manifest.parse().map_err(|_| broken("its release gives no images away"))?).await?;
+    let manifest: Digest = about.manifest.parse().map_err(|_| broken("its release gives no images away"))?;
+    let list = source.piece(manifest).await?;
     let wanted: Vec<Digest> = chunks(&list).collect();
     if wanted.len() as u64 != about.size_bytes.div_ceil(CHUNK_BYTES) {
         return Err(broken("the list of chunks is not as long as the image"));
@@ -155,13 +155,18 @@ impl Source {
                 Err(problem) if is_final(&problem) => return Err(problem),
                 Err(problem) => problem,
             };
-            failures += u32::from(!matches!(problem.status, 424 | 429 | 502..=504));
 
+            // An outage or a rate limit does not use up the attempts: only `OUTAGE_MAX` bounds it.
+            let is_outage = matches!(problem.status, 424 | 429 | 502..=504);
+            if !is_outage {
+                failures += 1;
+            }
             if failures == ATTEMPTS || started.elapsed() >= OUTAGE_MAX {
                 return Err(problem);
             }
 
-            sleep(if problem.code == Code::TooManyQuestions.text() { PAUSE_AT_LIMIT } else { PAUSE }).await;
+            let pause = if problem.code == Code::TooManyQuestions.text() { PAUSE_AT_LIMIT } else { PAUSE };
+            sleep(pause).await;
         }
     }
 

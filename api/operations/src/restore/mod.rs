@@ -100,12 +100,12 @@ impl Request {
         };
 
         let history = state.backup_history(point.repository);
-        let subjects: Vec<Subject> = match point.object.kind {
-            SavedKind::Project => {
-                history.iter().flat_map(|history| history.objects()).map(|object| object.subject).collect()
-            }
-            _ if keeps_files(point) => point.object.uses.clone(),
-            _ => Vec::new(),
+        let subjects: Vec<Subject> = if point.object.kind == SavedKind::Project {
+            history.iter().flat_map(|history| history.objects()).map(|object| object.subject).collect()
+        } else if keeps_files(point) {
+            point.object.uses.clone()
+        } else {
+            Vec::new()
         };
 
         let others = subjects.into_iter().filter(|subject| *subject != point.object.subject);
@@ -149,7 +149,9 @@ impl Request {
             }
         };
 
-        work.project.take_if(|_| self.is_of_project() && self.purpose != Purpose::Return);
+        if self.is_of_project() && self.purpose != Purpose::Return {
+            work.project = None;
+        }
         Workflow { lock: Some(lock), target: Some(self.target.clone()), ..work }
     }
 }
@@ -212,11 +214,8 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     if run.record().is_some_and(|record| !record.is_published) {
         let Creation { commands, rehearsal, mut copied } = Creation::rehearse(run, &selection, &loaded)?;
         let fills = Fills::find(run, &rehearsal, request, &selection, &loaded).await?;
-        if request.is_of_project()
-            && selection.new.is_empty()
-            && fills.is_empty()
-            && run.record().is_some_and(|record| record.attempts == 1)
-        {
+        let has_nothing_to_restore = request.is_of_project() && selection.new.is_empty() && fills.is_empty();
+        if has_nothing_to_restore && run.record().is_some_and(|record| record.attempts == 1) {
             let name = &request.object.name;
             return Err(Problem::new(Code::NameTaken, texts::project_has_all_backup_could(&name))
                 .reason("a restore never overwrites data")
@@ -232,8 +231,11 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
             run.update(OperationUpdate::Checkpoint { name: INSTANTS.into(), value }).await?;
         }
 
-        copied.extend((request.project != selection.project).then_some(owner));
-        create::commit(run, commands, if is_proof { Vec::new() } else { copied }, selection.project).await?;
+        if request.project != selection.project {
+            copied.push(owner);
+        }
+        let copied = if is_proof { Vec::new() } else { copied };
+        create::commit(run, commands, copied, selection.project).await?;
         changed.extend(fills.execute(run).await?);
 
         if !is_proof {

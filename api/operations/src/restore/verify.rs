@@ -139,10 +139,10 @@ async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obst
         }
         Subject::Resource(key) if key.kind == Kind::App => {
             let app = state.app(key.id).filter(|app| is_proof || app.spec.power == Power::Running)?;
-            let found = app_obstacle(app);
+            let instance_obstacle = app_obstacle(app);
             // Skip the check through the router for a test restore, which no router serves.
-            if found.is_some() || is_proof {
-                return found;
+            if instance_obstacle.is_some() || is_proof {
+                return instance_obstacle;
             }
             plan::resource(state, key, cluster.now())?
         }
@@ -169,11 +169,14 @@ fn is_refusal(cause: &Cause) -> bool {
 
 fn app_obstacle(app: AppRecord<'_>) -> Option<Obstacle> {
     let instances = &app.status.instances;
+    if instances.values().any(|instance| matches!(instance.run, InstanceRun::Healthy(_))) {
+        return None;
+    }
+    if app.status.newest().is_none() {
+        return Some(Obstacle::Failed(texts::first_release_has_failed().into()));
+    }
+
     Some(match &app.status.failures {
-        _ if instances.values().any(|instance| matches!(instance.run, InstanceRun::Healthy(_))) => {
-            return None;
-        }
-        _ if app.status.newest().is_none() => Obstacle::Failed(texts::first_release_has_failed().into()),
         Some(failures) if failures.count >= FAILURES_MAX => Obstacle::Failed(failures.why.clone()),
         Some(failures) => Obstacle::Starting(failures.why.clone()),
         None if instances.is_empty() => Obstacle::Unplaced("no server has taken its instance".into()),
@@ -183,6 +186,7 @@ fn app_obstacle(app: AppRecord<'_>) -> Option<Obstacle> {
 
 async fn boot_obstacle(run: &Run, vm: VmId, node: NodeId) -> Option<Obstacle> {
     let cluster: &(dyn Cluster + 'static) = &*run.call.server.shared.cluster;
+    // A refused connection also comes from a running guest.
     let answers = cluster
         .connect(vm, SSH_PORT)
         .await

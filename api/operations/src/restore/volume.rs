@@ -60,7 +60,8 @@ pub(crate) async fn as_snapshot(
     let id = holder_of(image.id);
     if !has_created(run, Subject::Image(image.id)) {
         worth_sending(&run.call, &image, 1)?;
-        let is_uefi = saved.boots && firmware(run, schedule, saved.clone()).await? == Some(Firmware::Uefi);
+        let is_uefi =
+            saved.boots && detect_firmware(run, schedule, saved.clone()).await? == Some(Firmware::Uefi);
         let name = format!("restoring-{:08x}", id.0.as_u128() & 0xffff_ffff);
         into_new_volume(run, schedule, saved, NewVolume { id, name, project: image.project }).await?;
 
@@ -78,8 +79,8 @@ pub(crate) async fn as_snapshot(
         })?;
 
         let mut claim = image.claim(id, taken.id);
-        if let Command::RegisterImage(register) = &mut claim {
-            register.changes.extend(is_uefi.then_some(ImageChange::Uefi));
+        if is_uefi && let Command::RegisterImage(register) = &mut claim {
+            register.changes.push(ImageChange::Uefi);
         }
         run.commit(claim).await?;
     }
@@ -87,7 +88,11 @@ pub(crate) async fn as_snapshot(
     Ok(Command::DeleteResource(DeleteResource { key: ResourceKey { kind: Kind::Volume, id } }))
 }
 
-async fn firmware(run: &Run, schedule: ResourceId, saved: SavedVolume) -> Result<Option<Firmware>, Problem> {
+async fn detect_firmware(
+    run: &Run,
+    schedule: ResourceId,
+    saved: SavedVolume,
+) -> Result<Option<Firmware>, Problem> {
     let (_, bytes) = run.call.cluster().read_backup(schedule, saved).await?;
     let mut reader = StreamReader::new(run.counted(bytes)).take(BLOCK_BYTES);
     let mut start = Vec::new();
@@ -209,6 +214,7 @@ fn without_zeros(bytes: ByteStream, cursor: u64, length: u64) -> Extents {
         });
 
     let wanted = blocks.try_filter(move |(offset, block): &(u64, Bytes)| {
+        // A block is all zeros if its first byte is zero, and each byte equals the next.
         let has_data = block[0] != 0 || !block.starts_with(&block[1..]);
         ready(has_data && offset + block.len() as u64 > cursor)
     });

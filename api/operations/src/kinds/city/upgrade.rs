@@ -57,7 +57,7 @@ impl Steps for CityUpgradeSteps {
 }
 
 pub fn admit(call: &Call) -> Result<Workflow> {
-    all_are_up(call)?;
+    require_all_up(call)?;
     let name = Name::new("servers").expect("it is a valid name");
     Ok(Workflow {
         lock: Some(super::node_restart::LOCK.into()),
@@ -69,7 +69,7 @@ fn refused(what: String) -> Error {
     Error::new(Exit::Refused, "wrong_state", what)
 }
 
-fn all_are_up(call: &Call) -> Result<()> {
+fn require_all_up(call: &Call) -> Result<()> {
     let Some(down) = call.state.nodes.values().find(|node| !node.is_up()) else { return Ok(()) };
     let name = &down.profile.name;
     Err(refused(format!("{name} is down, and an upgrade needs all servers"))
@@ -79,7 +79,7 @@ fn all_are_up(call: &Call) -> Result<()> {
 async fn steps(run: &mut Run, work: &Workflow, request: CityUpgrade) -> Result<Value> {
     // Resume from the checkpoint, if any. It lists the servers that remain to be upgraded, starting with the one in progress.
     let saved = run.record().and_then(|record| record.checkpoints.get(STAGE)).cloned();
-    let mut is_started = saved.is_some();
+    let mut is_resuming = saved.is_some();
     let mut left: Vec<NodeId> = match saved {
         Some(ids) => ids.split(' ').flat_map(str::parse).collect(),
         None => prepare(run, work, &request).boxed().await?,
@@ -91,14 +91,18 @@ async fn steps(run: &mut Run, work: &Workflow, request: CityUpgrade) -> Result<V
     }
 
     while !left.is_empty() {
-        if !std::mem::take(&mut is_started) {
+        if !is_resuming {
+            // The runner's own server comes last.
             left.sort_by_key(|id| *id == run.call.cluster().node());
             let ids: Vec<String> = left.iter().map(ToString::to_string).collect();
             run.update(OperationUpdate::StartStage(ids.join(" "))).await?;
             run.call.renew(Consistency::Linearizable).await?;
-            all_are_up(&run.call)?;
+            require_all_up(&run.call)?;
         }
-        Server::new(run, work, left.remove(0)).await?.upgrade().boxed().await?;
+        is_resuming = false;
+
+        let next = left.remove(0);
+        Server::new(run, work, next).await?.upgrade().boxed().await?;
     }
 
     run.say(conclusion(run, &request).into());
@@ -141,11 +145,8 @@ async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Ve
             _ => return Err(server.unprepared(&status.message)),
         }
 
-        run.say(format!(
-            "{name}: {}{}.",
-            status.message,
-            if status.needs_reboot { "; needs a reboot" } else { "" }
-        ));
+        let reboot = if status.needs_reboot { "; needs a reboot" } else { "" };
+        run.say(format!("{name}: {}{}.", status.message, reboot));
         versions.push((name.clone(), status.version));
     }
 
@@ -163,36 +164,33 @@ async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Ve
     Ok(outdated)
 }
 
-/// Lists the current faults, each as an id and a description: every service that does not work, and `node`
-/// itself if it is down or cannot run VMs.
-async fn faults(client: &Client, node: &str) -> scp_client::client::Result<Vec<(String, String)>> {
+struct Fault {
+    id: String,
+    why: String,
+}
+
+/// Lists the current faults: every service that does not work, and `node` itself if it is down or cannot run VMs.
+async fn faults(client: &Client, node: &str) -> scp_client::client::Result<Vec<Fault>> {
     let services = client.status().await?.services.unwrap_or_default();
     let node = client.get_node(node).await?;
-    let mut all = Vec::new();
+
+    let mut faults = Vec::new();
     for problem in services.problems {
-        all.push((
-            problem.id,
-            format!(
-                "{} {} does not work: {}",
-                scp_api_core::probes::noun(problem.kind),
-                problem.name,
-                problem.reason
-            ),
-        ));
+        let noun = scp_api_core::probes::noun(problem.kind);
+        let why = format!("{} {} does not work: {}", noun, problem.name, problem.reason);
+        faults.push(Fault { id: problem.id, why });
     }
 
     if node.phase == v1::NodePhase::Down {
-        all.push((node.id, "the server is down".into()));
+        faults.push(Fault { id: node.id, why: "the server is down".into() });
     }
 
     if node.compute == v1::ComputeKind::None {
-        all.push((
-            "compute".into(),
-            format!("the server runs no VMs: {}", node.compute_reason.unwrap_or_default()),
-        ));
+        let why = format!("the server runs no VMs: {}", node.compute_reason.unwrap_or_default());
+        faults.push(Fault { id: "compute".into(), why });
     }
 
-    Ok(all)
+    Ok(faults)
 }
 
 /// What was already wrong when an upgrade reached a server.
@@ -302,7 +300,8 @@ impl<'a> Server<'a> {
         let client = self.host.client().await?;
         let name = &self.node.name;
         let faults = faults(client, &self.node.id).await?;
-        if let Some((_, why)) = faults.into_iter().find(|(id, _)| !baseline.faults.contains(id)) {
+        if let Some(Fault { why, .. }) = faults.into_iter().find(|fault| !baseline.faults.contains(&fault.id))
+        {
             let what =
                 format!("nothing was installed: a fault remains from the upgrade that stopped at {name}");
             return Err(refused(what)
@@ -322,13 +321,10 @@ impl<'a> Server<'a> {
         let known = match host.checkpoint("faults") {
             Some(saved) => saved,
             None => {
-                let ids = faults(client, &node.id)
-                    .await?
-                    .into_iter()
-                    .map(|(id, _)| id)
-                    .collect::<Vec<_>>()
-                    .join(" ");
-                host.save("faults", &ids).await.map(|()| ids)?
+                let current = faults(client, &node.id).await?;
+                let ids = current.into_iter().map(|fault| fault.id).collect::<Vec<_>>().join(" ");
+                host.save("faults", &ids).await?;
+                ids
             }
         };
 
@@ -359,9 +355,8 @@ impl<'a> Server<'a> {
     }
 
     async fn vacate(&self, client: &Client) -> Result<()> {
-        if let Some(vm) =
-            client.preview_drain(&self.node.id, v1::Departure::Restart).await?.disks_lost.first()
-        {
+        let disks_lost = client.preview_drain(&self.node.id, v1::Departure::Restart).await?.disks_lost;
+        if let Some(vm) = disks_lost.first() {
             return Err(refused(format!(
                 "VM {} would lose its disk, which only {} has",
                 vm.name, self.node.name
@@ -376,8 +371,9 @@ impl<'a> Server<'a> {
         let client = self.host.client().await?;
         let start = Instant::now();
         until(&self.host, &self.node.name, "scpctl status", || async {
-            let found = faults(client, &self.node.id).await?.into_iter().find(|(id, _)| !known.contains(id));
-            Ok(match found.map(|(_, why)| why) {
+            let current = faults(client, &self.node.id).await?;
+            let unknown = current.into_iter().find(|fault| !known.contains(&fault.id));
+            Ok(match unknown.map(|fault| fault.why) {
                 Some(fault) if start.elapsed() < self.services_within => Err(fault),
                 outcome => Ok(outcome),
             })
@@ -404,9 +400,11 @@ impl<'a> Server<'a> {
             }
         }
 
-        status = self.settle(if fault.is_some() { Step::RollBack } else { Step::Keep }).await?;
+        let last_step = if fault.is_some() { Step::RollBack } else { Step::Keep };
+        status = self.settle(last_step).await?;
+
         let name = &self.node.name;
-        let mut error = Error::failed(match status.phase {
+        let what = match status.phase {
             Phase::Kept => return Ok(()),
             Phase::RolledBack => {
                 format!("the upgrade has failed on {name}, which runs its previous scpd again")
@@ -419,12 +417,16 @@ impl<'a> Server<'a> {
             | Phase::Installed
             | Phase::RollingBack
             | Phase::Failed => format!("the upgrade and its rollback have failed on {name}"),
-        });
+        };
 
+        let mut error = Error::failed(what);
         error.why.extend(fault.into_iter().chain([status.message]).filter(|text| !text.is_empty()));
+
         // Wait for the server to come back before failing, because a failed operation ends the server's drain
         // only if the server is up.
-        error.why.extend(self.new_fault(known).await?.map(|fault| format!("after the rollback, {fault}")));
+        if let Some(fault) = self.new_fault(known).await? {
+            error.why.push(format!("after the rollback, {fault}"));
+        }
 
         Err(error
             .because("Debian's updates stay, and the servers before it stay upgraded")
@@ -445,9 +447,14 @@ impl<'a> Server<'a> {
         Ok(fault)
     }
 
+    /// Returns once the server reports another phase. A failed request is repeated, because the server may be rebooting.
     async fn poll_while_installed(&self) {
-        while !matches!(self.send(Step::Status, QUICK).await, Ok(Ok(status)) if status.phase != Phase::Installed)
-        {
+        loop {
+            if let Ok(Ok(status)) = self.send(Step::Status, QUICK).await
+                && status.phase != Phase::Installed
+            {
+                return;
+            }
             sleep(POLL_INTERVAL).await;
         }
     }

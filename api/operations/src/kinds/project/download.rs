@@ -61,7 +61,8 @@ impl Steps for ExportDownloadSteps {
             // Commit the snapshot warnings before the `READY` checkpoint, so that a client connected to another
             // server sees them. Ignore a failure, because they are only informational.
             let report = run.live.borrow().report.clone();
-            let _ = run.update(OperationUpdate::Report(seal(cluster, work.project, &report).await?)).await;
+            let sealed = seal(cluster, work.project, &report).await?;
+            let _ = run.update(OperationUpdate::Report(sealed)).await;
             run.update(OperationUpdate::Checkpoint { name: READY.into(), value: String::new() }).await?;
         }
 
@@ -96,13 +97,8 @@ impl Steps for ExportDownloadSteps {
 /// Wraps a snapshot's byte stream so that it renews the download's lease while data flows. The client may be
 /// unable to renew the lease itself, because its login can expire during the transfer.
 pub fn renewing(call: &Call, volume: ResourceId, id: ImageId, bytes: ByteStream) -> ByteStream {
-    let owner = call
-        .state
-        .storage
-        .volumes
-        .get(&volume)
-        .and_then(|volume| volume.snapshot(id))
-        .map(|snapshot| snapshot.owner);
+    let snapshot = call.state.storage.volumes.get(&volume).and_then(|volume| volume.snapshot(id));
+    let owner = snapshot.map(|snapshot| snapshot.owner);
     let Some(SnapshotOwner::Export(download)) = owner else { return bytes };
     let Some(download) = call.state.operations.get(download) else { return bytes };
     let renew = download.command(OperationChange::Renew);

@@ -77,7 +77,11 @@ impl Steps for VmImportSteps {
         let notes = steps(&mut run.step(), import).await?;
         // Also add the warnings to the operation's notes, which `scpctl operation show` prints. It does not print
         // the result, and the original client may have disconnected.
-        notes.iter().filter(|note| note.starts_with("warning")).for_each(|note| run.say(note.clone()));
+        for note in &notes {
+            if note.starts_with("warning") {
+                run.say(note.clone());
+            }
+        }
         Ok(json!({ "notes": notes }))
     }
 }
@@ -88,7 +92,7 @@ async fn steps(call: &mut Call, mut import: Import) -> Result<Vec<String>, Probl
         if let Some(source) = &import.source {
             Box::pin(use_snapshot(call, import.id, source, &mut import.volumes)).await?;
         }
-        create(call, &import).await?;
+        create_volumes_and_vm(call, &import).await?;
     }
 
     for port in &import.disabled_ports {
@@ -135,7 +139,7 @@ async fn use_snapshot(
     Ok(())
 }
 
-async fn create(call: &mut Call, import: &Import) -> Result<(), Problem> {
+async fn create_volumes_and_vm(call: &mut Call, import: &Import) -> Result<(), Problem> {
     for volume in &import.volumes {
         if !call.state.resources.contains_key(&volume.key) {
             send(call, Method::POST, "/v1/volumes", json!(volume.order)).await?;
@@ -148,12 +152,9 @@ async fn create(call: &mut Call, import: &Import) -> Result<(), Problem> {
         delete_with_vm: at == 0 || import.source.is_none(),
     });
 
-    let vm = v1::VmCreate {
-        boot_volume: attached.next(),
-        volumes: attached.collect(),
-        disk_replicas: None,
-        ..import.vm.clone()
-    };
+    let boot_volume = attached.next();
+    let vm =
+        v1::VmCreate { boot_volume, volumes: attached.collect(), disk_replicas: None, ..import.vm.clone() };
 
     let mut command = creation(call, vm)?;
     command.spec.image = ImageId::default();
@@ -194,7 +195,7 @@ pub async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<String>, Pr
         }
 
         let name = &resource.name;
-        notes.push(match release(call, resource.id, image).await {
+        let note = match release(call, resource.id, image).await {
             Ok(()) => format!(
                 "Volume {name} copies its data from an image, which is then removed. To wait for that: \
                  scpctl volume encrypt {name} --wait"
@@ -205,7 +206,8 @@ pub async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<String>, Pr
                  scpctl volume encrypt {name} && scpctl image delete {0}",
                 image.name, problem.detail
             ),
-        });
+        };
+        notes.push(note);
     }
 
     Ok(notes)

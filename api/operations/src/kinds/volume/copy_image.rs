@@ -46,11 +46,12 @@ pub(crate) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Probl
             run.call.look(Access::Content, subject(volume)).await?;
         }
 
-        if let Some(claim) = snapshot(&run.call, work).await? {
+        if let Some(claim) = try_snapshot(&run.call, work).await? {
             return run.finish(claim).await;
         }
 
-        let create = Command::CreateImage(Box::new(copy(run, work).await?));
+        let image = copy(run, work).await?;
+        let create = Command::CreateImage(Box::new(image));
         if source_changes(&run.call, work).is_empty() {
             return run.finish(create).await;
         }
@@ -63,7 +64,7 @@ pub(crate) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Probl
 
 /// Takes a snapshot in the volume's replicas, and returns the command that creates its image. Returns `None`
 /// if the data must be copied.
-async fn snapshot(call: &Call, work: &CopyImage) -> Result<Option<Command>, Problem> {
+async fn try_snapshot(call: &Call, work: &CopyImage) -> Result<Option<Command>, Problem> {
     let CopyImage { image: id, project, visibility, source: CopySource::Volume(volume), .. } = *work else {
         return Ok(None);
     };
@@ -94,7 +95,7 @@ async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
         call.cluster().discard_image(id).await?;
     }
 
-    let take = async |(length, bytes)| {
+    let store_raw = async |(length, bytes)| {
         run.expect_bytes(length);
         store(call, NewFile { id, project, format: Format::Raw, expected_bytes: length }, run.counted(bytes))
             .await
@@ -102,14 +103,18 @@ async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
 
     let mut origin = None;
     let content = match &work.source {
-        CopySource::Volume(volume) => take(call.cluster().read_volume(*volume).await?).await?,
+        CopySource::Volume(volume) => store_raw(call.cluster().read_volume(*volume).await?).await?,
         CopySource::Backup(reference) => {
-            let found = backup::find(call, *reference).await?;
-            backup::fits_image(&found.backup)?;
-            backup::keeps_policy(call, &found.backup, project).await?;
-            take(call.cluster().read_backup(reference.schedule, found.backup).await?).await?
+            let located = backup::find(call, *reference).await?;
+            backup::fits_image(&located.backup)?;
+            backup::keeps_policy(call, &located.backup, project).await?;
+            store_raw(call.cluster().read_backup(reference.schedule, located.backup).await?).await?
         }
-        CopySource::City(from) => pull::take(run, origin.insert(from.clone()), id, project).await?,
+        CopySource::City(from) => {
+            // The pull adds the image's data class to its origin.
+            let origin = origin.insert(from.clone());
+            pull::take(run, origin, id, project).await?
+        }
     };
 
     let (firmware, _) = firmware(work.firmware, call.cluster().firmware(id).await);
@@ -131,8 +136,7 @@ fn source_changes(call: &Call, work: &CopyImage) -> Vec<ImageChange> {
         return Vec::new();
     }
 
-    state.spec_of::<Volume>(volume).map_or_else(Vec::new, |spec| {
-        let source = ImageSource { volume, size_mib: spec.size_mib, clone: None };
-        vec![ImageChange::Source(source), ImageChange::ClassOf(volume)]
-    })
+    let Some(spec) = state.spec_of::<Volume>(volume) else { return Vec::new() };
+    let source = ImageSource { volume, size_mib: spec.size_mib, clone: None };
+    vec![ImageChange::Source(source), ImageChange::ClassOf(volume)]
 }

@@ -36,7 +36,8 @@ impl Reader {
             Some(open) => open,
             None => (key.clone(), Repository::connect(&run.call, key).await?),
         };
-        self.0.insert(open).1.open(entry).await
+        let (_, repository) = self.0.insert(open);
+        repository.open(entry).await
     }
 
     /// Restores one lost object. Retrying after `NoRoom` is cheap.
@@ -93,6 +94,7 @@ impl Reader {
                 Ok(source) if source.has_image(image.content.digest) => {
                     return data::fill_image(run, &source, id).await;
                 }
+                // The remaining backups are older still, so none of them can have the image.
                 Ok(_) if entry.backup.at < image.created_at => break,
                 Ok(_) => {}
                 Err(error) if data::is_temporary(&error) => return Err(error),
@@ -130,11 +132,12 @@ async fn restore_volume(run: &mut Run, source: &Source, key: ResourceKey) -> Res
         data::check_space(&run.call, id, saved)?;
     }
 
-    let filled =
-        match volume.vm.filter(|vm| volume.is_root && source.entry.backup.item.subject == Subject::Vm(*vm)) {
-            Some(vm) => data::fill_vm(run, source, vm, &[(id, id)].into()).await,
-            None => data::fill_volume(run, source, id, id).await,
-        };
+    let booted_vm =
+        volume.vm.filter(|vm| volume.is_root && source.entry.backup.item.subject == Subject::Vm(*vm));
+    let filled = match booted_vm {
+        Some(vm) => data::fill_vm(run, source, vm, &[(id, id)].into()).await,
+        None => data::fill_volume(run, source, id, id).await,
+    };
 
     // Make running out of space a permanent failure, because a retry would fill up the disk again.
     filled.map_err(|error| {
@@ -154,18 +157,19 @@ fn check_database(state: &State, id: ResourceId, choice: &RecoveryChoice) -> Res
         return Err(Problem::new(Code::WrongState, why));
     }
 
-    let mut first = None;
+    let mut first_reason = None;
     for node in state.nodes_up() {
         match obstacle_of_member(state, id, database, status, node, Room::of(state, node)) {
             // Ignore a missing root file system for the engine, because the city builds it when a database needs it.
             None | Some(Obstacle::NoRoot { .. }) => return Ok(()),
             Some(obstacle) => {
-                first = first.or(Some(scp_model::texts::node_with_obstacle(&node.profile.name, &obstacle)))
+                let reason = scp_model::texts::node_with_obstacle(&node.profile.name, &obstacle);
+                first_reason = first_reason.or(Some(reason));
             }
         }
     }
 
     Err(Problem::new(Code::NoRoom, "no server can take it")
-        .reason(first.unwrap_or_default())
+        .reason(first_reason.unwrap_or_default())
         .remedy("Add a server or a disk: scpctl node list"))
 }

@@ -34,7 +34,9 @@ pub fn from_problem(problem: Problem) -> Error {
     let of_field = || problem.invalid.iter().find_map(|invalid| invalid.remedy.as_ref().map(String::from));
     let remedy = own_remedy(&problem.code).or_else(|| problem.remedy.as_ref().map(String::from));
     error.remedy = remedy.or_else(of_field).or_else(|| default_remedy(problem.status));
-    error.request = Some(problem.request_id.as_str()).filter(|id| !id.is_empty()).map(Into::into);
+    if !problem.request_id.is_empty() {
+        error.request = Some(problem.request_id.as_str().into());
+    }
     error.problem = Some(Box::new(problem));
     error
 }
@@ -90,16 +92,17 @@ impl From<ClientError> for Error {
         match error {
             ClientError::Problem(problem) => from_problem(*problem),
             ClientError::Unreachable { tried } => {
-                let mut out = Self::new(Exit::Unavailable, &code, "no node of the city could be reached");
-                out.why = tried;
-                out.remedy(
+                let mut converted =
+                    Self::new(Exit::Unavailable, &code, "no node of the city could be reached");
+                converted.why = tried;
+                converted.remedy(
                     "check the network and the addresses (scpctl context show), or name a node: --node ADDRESS[:PORT]",
                 )
             }
             ClientError::Lost { why, request } => {
-                let mut out = Self::new(Exit::Unavailable, &code, "the response was lost").because(why);
-                out.request = request.map(|id| id.to_string().into_boxed_str());
-                out.remedy("check whether the change happened (list or show), then repeat the command")
+                let mut converted = Self::new(Exit::Unavailable, &code, "the response was lost").because(why);
+                converted.request = request.map(|id| id.to_string().into_boxed_str());
+                converted.remedy("check whether the change happened (list or show), then repeat the command")
             }
             ClientError::BadAnswer { why } => {
                 Self::new(Exit::Failed, &code, "the node's response cannot be parsed")
@@ -148,6 +151,7 @@ impl From<ovf::Error> for Error {
 /// same texts and exit code.
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
+        // Return the original response, unless the error has been changed since its conversion.
         if let Some(original) =
             error.problem.clone().filter(|problem| from_problem(Problem::clone(problem)) == error)
         {

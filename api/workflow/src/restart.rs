@@ -82,13 +82,15 @@ pub async fn before(host: &dyn Host, client: &Client, server: &v1::Node) -> Resu
         return Ok(saved);
     }
 
-    let has_others = has_others(&may_restart(client, server).await?, &server.id);
+    let nodes = may_restart(client, server).await?;
+    let has_others = has_others(&nodes, &server.id);
     let mut stale = stale_on(client, &server.id).await?;
     stale.truncate(STALE_MAX);
     let broken = drain::broken_services(client, server).await?;
     let before = Before { was_cordoned: !server.schedulable, has_others, stale, broken };
     let json = serde_json::json!(before).to_string();
-    host.save("before", &json).await.map(|()| before)
+    host.save("before", &json).await?;
+    Ok(before)
 }
 
 /// Drains the server if necessary, and waits until the other nodes can work without it.
@@ -101,7 +103,10 @@ pub async fn vacate(
     if restart.leave_vms {
         until(host, &server.name, "scpctl status says what is on too few servers", || async {
             let preview = client.preview_drain(&server.id, v1::Departure::Loss).await?;
-            Ok(preview.waits_for.into_iter().next().map_or(Ok(()), Err))
+            Ok(match preview.waits_for.into_iter().next() {
+                Some(awaited) => Err(awaited),
+                None => Ok(()),
+            })
         })
         .await?;
     } else {
@@ -134,16 +139,13 @@ pub async fn wait_for_resync(
     .await
 }
 
-type Replicated = (Vec<v1::Resource<Volume>>, Vec<v1::Resource<Database>>);
-
-async fn list_replicated(client: &Client) -> std::result::Result<Replicated, ClientError> {
-    let volumes = collect(v1::ListQuery::default(), |query| client.list_resources(query)).await?;
-    Ok((volumes, collect(v1::ListQuery::default(), |query| client.list_resources(query)).await?))
-}
-
 /// The volumes and databases whose replica on a node is not in sync, by id.
 async fn stale_on(client: &Client, node: &str) -> std::result::Result<Vec<String>, ClientError> {
-    let (volumes, databases) = list_replicated(client).await?;
+    let volumes: Vec<v1::Resource<Volume>> =
+        collect(v1::ListQuery::default(), |query| client.list_resources(query)).await?;
+    let databases: Vec<v1::Resource<Database>> =
+        collect(v1::ListQuery::default(), |query| client.list_resources(query)).await?;
+
     let volumes = volumes.into_iter().filter(|volume| {
         volume.spec.replicas.iter().any(|replica| replica.node.id == node && !replica.in_sync)
     });
@@ -159,9 +161,8 @@ pub async fn may_restart(client: &Client, server: &v1::Node) -> Result<Vec<v1::N
     let name = &server.name;
     let refused = || Error::new(Exit::Refused, "not_restarted", format!("{name} is not restarted"));
     let starts_guests = format!("libvirt_starts_guests:{name}");
-    if let Some(warning) =
-        client.status().await?.warnings.into_iter().find(|warning| warning.id == starts_guests)
-    {
+    let warnings = client.status().await?.warnings;
+    if let Some(warning) = warnings.into_iter().find(|warning| warning.id == starts_guests) {
         return Err(refused().because(warning.message).remedy(warning.remedy.unwrap_or_default()));
     }
 
@@ -171,12 +172,16 @@ pub async fn may_restart(client: &Client, server: &v1::Node) -> Result<Vec<v1::N
         nodes.iter().filter(is_voter).find(|voter| voter.id != server.id && voter.phase == NodePhase::Down);
     let Some(down) = down else { return Ok(nodes) };
 
-    match client.preview_drain(&server.id, v1::Departure::Loss).await?.loses_quorum {
-        true => Err(refused()
+    let preview = client.preview_drain(&server.id, v1::Departure::Loss).await?;
+    if preview.loses_quorum {
+        return Err(refused()
             .because(format!("{} is down: without {name}, too, the city would have no quorum", down.name))
-            .remedy(format!("bring {0} back first. See why it is down: scpctl node explain {0}", down.name))),
-        false => Ok(nodes),
+            .remedy(format!(
+                "bring {0} back first. See why it is down: scpctl node explain {0}",
+                down.name
+            )));
     }
+    Ok(nodes)
 }
 
 /// Whether another node takes workloads.

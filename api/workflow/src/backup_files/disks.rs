@@ -25,12 +25,20 @@ struct Partition {
     title: String,
 }
 
+/// A partition's place on its disk.
+struct Extent {
+    /// `None` for a whole disk.
+    number: Option<u32>,
+    offset: u64,
+    length: u64,
+}
+
 pub(super) fn find(order: &FileSearch, tools: &Tools, notes: &mut Vec<String>) -> Result<(Tree, Node)> {
     let windows = from_windows(&order.path);
     let path = Path::new(windows.as_ref().unwrap_or(&order.path));
     let partitions = partitions(order, tools).map_err(|error| order.unreadable(path, &error))?;
 
-    let mut found = Vec::new();
+    let mut hits = Vec::new();
     let mut lacking = Vec::new();
     let mut unread = Vec::new();
     for partition in &partitions {
@@ -38,7 +46,7 @@ pub(super) fn find(order: &FileSearch, tools: &Tools, notes: &mut Vec<String>) -
         let is_excluded = windows.is_some() && format.starts_with("ext");
         let searched = if is_excluded { Ok(None) } else { search(partition, path, tools) };
         match searched {
-            Ok(Some(place)) => found.push((title, place)),
+            Ok(Some(place)) => hits.push((title, place)),
             Ok(None) => lacking.push(format!("it is not on {title}")),
             Err(error) => unread.push((format, format!("{title} was not searched: {error}"))),
         }
@@ -48,14 +56,14 @@ pub(super) fn find(order: &FileSearch, tools: &Tools, notes: &mut Vec<String>) -
     // because every UEFI guest has one for booting.
     let is_certain = !lacking.is_empty() && unread.iter().all(|(format, _)| *format == "vfat");
     let unread = unread.into_iter().map(|(_, note)| note);
-    if found.len() > 1 {
+    if hits.len() > 1 {
         let error =
             Error::new(Exit::Refused, "ambiguous", format!("several file systems have {}", order.path));
-        let candidates = found.iter().map(|&(title, _)| title.clone()).chain(unread);
+        let candidates = hits.iter().map(|&(title, _)| title.clone()).chain(unread);
         return Err(candidates.fold(error, Error::because).remedy("add the options of one of them"));
     }
 
-    if let Some((title, place)) = found.pop() {
+    if let Some((title, place)) = hits.pop() {
         notes.push(format!("Found on {title}."));
         notes.extend(unread);
         return Ok(place);
@@ -84,8 +92,8 @@ fn search(partition: &Partition, path: &Path, tools: &Tools) -> io::Result<Optio
 
     let mut tree = Tree { systems: vec![system], mounts: Vec::new() };
     let root = tree.root_of(0);
-    let found = tree.find(&root, path)?;
-    Ok(found.map(|node| (tree, node)))
+    let node = tree.find(&root, path)?;
+    Ok(node.map(|node| (tree, node)))
 }
 
 /// The selected partitions that can hold files.
@@ -94,17 +102,17 @@ fn partitions(order: &FileSearch, tools: &Tools) -> io::Result<Vec<Partition>> {
     for (index, disk) in order.disks.iter().enumerate() {
         // Ignore the exit status: partx fails on a disk without a partition table, and blkid on unknown
         // contents.
-        let (table, _) = tools
-            .text("partx", &["-g", "-r", "-o", "NR,START,SECTORS", &device(index, 0, disk.size_bytes)])?;
-        let mut ranges: Vec<_> = table.lines().filter_map(parse_range).take(PARTITIONS_MAX).collect();
-        if ranges.is_empty() {
-            ranges.push((None, 0, disk.size_bytes));
+        let whole_disk = device(index, 0, disk.size_bytes);
+        let (table, _) = tools.text("partx", &["-g", "-r", "-o", "NR,START,SECTORS", &whole_disk])?;
+        let mut extents: Vec<_> = table.lines().filter_map(parse_extent).take(PARTITIONS_MAX).collect();
+        if extents.is_empty() {
+            extents.push(Extent { number: None, offset: 0, length: disk.size_bytes });
         }
         if order.partition.is_some() {
-            ranges.retain(|(number, ..)| *number == order.partition);
+            extents.retain(|extent| extent.number == order.partition);
         }
 
-        for (number, offset, length) in ranges {
+        for Extent { number, offset, length } in extents {
             let device = device(index, offset, length.min(disk.size_bytes.saturating_sub(offset)));
             let (format, _) = tools.text("blkid", &["-p", "-o", "value", "-s", "TYPE", &device])?;
             let format = format.trim().to_owned();
@@ -118,10 +126,11 @@ fn partitions(order: &FileSearch, tools: &Tools) -> io::Result<Vec<Partition>> {
     Ok(partitions)
 }
 
-/// A partition's number, offset and length.
-fn parse_range(line: &str) -> Option<(Option<u32>, u64, u64)> {
+/// Parses a line of partx: the number, the first sector, and the number of sectors.
+fn parse_extent(line: &str) -> Option<Extent> {
     let mut words = line.split(' ');
     let number = words.next()?.parse().ok()?;
-    let mut next_bytes = || words.next()?.parse::<u64>().ok()?.checked_mul(SECTOR_BYTES);
-    Some((Some(number), next_bytes()?, next_bytes()?))
+    let offset = words.next()?.parse::<u64>().ok()?.checked_mul(SECTOR_BYTES)?;
+    let length = words.next()?.parse::<u64>().ok()?.checked_mul(SECTOR_BYTES)?;
+    Some(Extent { number: Some(number), offset, length })
 }

@@ -61,6 +61,7 @@ impl Ext4 {
         // Skip the command's echo.
         self.output.skip_until(b'\n')?;
 
+        // Hold back the last bytes of each read, because they may be the start of the marker.
         let mut held = Vec::<u8>::new();
         while held != self.marker.as_bytes() {
             let piece = self.output.fill_buf()?;
@@ -170,16 +171,26 @@ pub(super) fn parse_stat(text: &str) -> Option<(Stat, u64)> {
         _ => (SavedFileKind::Special, 0),
     };
 
-    // For a large inode, debugfs prints a second number after the time. It holds the nanoseconds and two more
-    // high bits of the seconds.
-    let extra = number(field(text, "mtime:")?.split(' ').next()?, ":", 16).unwrap_or(0);
-    let seconds = ((extra & 3) << 32).saturating_add_signed(i64::from(number(text, "mtime:", 16)? as i32));
-    let modified_at = Some(Time(Timestamp(seconds * 1000 + (extra >> 2) / 1_000_000)));
-    let file =
-        SavedFile { size_bytes, modified_at, ..SavedFile::new(kind, number(text, "Mode:", 8)? as u32) };
+    let modified_at = Some(parse_modified_at(text)?);
+    let mode = number(text, "Mode:", 8)? as u32;
+    let file = SavedFile { size_bytes, modified_at, ..SavedFile::new(kind, mode) };
+
     let is_encrypted = number(text, "Flags:", 16)? & ENCRYPTED_FLAG != 0;
     let obstacle = is_encrypted.then_some("the guest has encrypted it");
     Some((Stat { file, obstacle }, size))
+}
+
+/// Parses the modification time in the output of `stat`. For a large inode, debugfs prints a second number after the
+/// time. It holds the nanoseconds and two more high bits of the seconds.
+fn parse_modified_at(text: &str) -> Option<Time> {
+    let numbers = field(text, "mtime:")?.split(' ').next()?;
+    let extra = number(numbers, ":", 16).unwrap_or(0);
+    let low_seconds = number(text, "mtime:", 16)? as i32;
+
+    let high_seconds = (extra & 3) << 32;
+    let nanoseconds = extra >> 2;
+    let seconds = high_seconds.saturating_add_signed(i64::from(low_seconds));
+    Some(Time(Timestamp(seconds * 1000 + nanoseconds / 1_000_000)))
 }
 
 /// The target of a link that is stored in its inode, which `cat` cannot read.

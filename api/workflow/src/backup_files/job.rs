@@ -146,8 +146,12 @@ fn run(order: &FileSearch, tools: &Tools, output: &UnixStream) -> Result<()> {
     while let Some((path, node)) = pending.pop() {
         let failed = |error: io::Error| order.unreadable(&node.path, &error);
         let kind = send_entry(order, &mut tree, &path, &node, output).map_err(failed)?;
-        if kind == SavedFileKind::Directory && (!order.is_listing || path.as_os_str().is_empty()) {
+
+        // A listing shows only the children of the top directory.
+        let descends = !order.is_listing || path.as_os_str().is_empty();
+        if kind == SavedFileKind::Directory && descends {
             let children = tree.children(&node).map_err(failed)?;
+            // Push in reverse, so that the children are popped in the order of their names.
             pending.extend(children.into_iter().rev().map(|(name, child)| (path.join(name), child)));
         }
     }
@@ -175,10 +179,8 @@ fn send_entry(
 
     let kind = stat.file.kind;
     let size = stat.file.size_bytes;
-    send(
-        output,
-        FileRecord::Entry(SavedFile { path: SavedPath::new(path.as_os_str().as_bytes()), ..stat.file }),
-    )?;
+    let entry = SavedFile { path: SavedPath::new(path.as_os_str().as_bytes()), ..stat.file };
+    send(output, FileRecord::Entry(entry))?;
 
     if size > 0 && !order.is_listing {
         let mut data = BufWriter::with_capacity(FRAME_BYTES_MAX, DataFrames { output, sent_bytes: 0 });

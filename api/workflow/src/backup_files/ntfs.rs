@@ -81,11 +81,9 @@ impl FileSystem for Ntfs {
     }
 
     fn copy(&mut self, file: &Inode, _: u64, output: &mut dyn Write) -> io::Result<()> {
-        self.check(&self.tools.run(
-            "ntfscat",
-            &["-f", "-i", &file.number.to_string(), &self.device],
-            output,
-        )?)
+        let inode = file.number.to_string();
+        let ended = self.tools.run("ntfscat", &["-f", "-i", &inode, &self.device], output)?;
+        self.check(&ended)
     }
 }
 
@@ -102,20 +100,20 @@ pub(super) fn parse_listing(printed: &str, directory: &str) -> Option<Vec<(OsStr
 }
 
 pub(super) fn parse_stat(text: &str) -> Option<Stat> {
-    let unnamed = |kind: &str| {
+    let unnamed_attribute = |kind: &str| {
         text.split("\nDumping attribute ")
             .find(|attribute| attribute.starts_with(kind) && !attribute.contains("\tAttribute name:"))
     };
 
-    let standard = unnamed("$STANDARD_INFORMATION")?;
-    let reparse = unnamed("$REPARSE_POINT");
+    let standard = unnamed_attribute("$STANDARD_INFORMATION")?;
+    let reparse = unnamed_attribute("$REPARSE_POINT");
     let tag = reparse.and_then(|text| number(text, "Reparse tag:", 16)).unwrap_or(0);
     let mut file = if tag & NAME_SURROGATE != 0 {
         SavedFile::new(SavedFileKind::Special, 0o600)
     } else if field(text, "MFT Record Flags:")?.contains("DIRECTORY") {
         SavedFile::new(SavedFileKind::Directory, 0o700)
     } else {
-        let size_bytes = number(unnamed("$DATA")?, "Data size:", 10)?;
+        let size_bytes = number(unnamed_attribute("$DATA")?, "Data size:", 10)?;
         SavedFile { size_bytes, ..SavedFile::new(SavedFileKind::File, 0o600) }
     };
     file.modified_at = Some(parse_time(field(standard, "File Altered Time:")?).unwrap_or_default());

@@ -87,10 +87,8 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
         let handle = File::open(staging.path()).map_err(failed)?;
         let top = staging.path().join("files");
         let saved = self.unpack(&top, &destination).await?;
-        syncfs(&handle)
-            .map_err(io::Error::from)
-            .and_then(|()| publish(&top, &destination))
-            .map_err(failed)?;
+        syncfs(&handle).map_err(io::Error::from).map_err(failed)?;
+        publish(&top, &destination).map_err(failed)?;
         Ok(saved)
     }
 
@@ -100,9 +98,11 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
         let mut directories = BTreeMap::<PathBuf, Option<Time>>::new();
         while let Some(entry) = self.next_entry().await? {
             let relative = entry.path.as_path();
-            let [path, shown] =
-                [top, destination].map(|base| base.iter().chain(relative).collect::<PathBuf>());
+            // `join` would append a slash for the top entry, whose path is empty.
+            let path: PathBuf = top.iter().chain(relative).collect();
+            let shown: PathBuf = destination.iter().chain(relative).collect();
             let failed = |error: io::Error| Error::file(&shown, &error);
+
             let is_inside = relative.components().all(|component| matches!(component, Component::Normal(_)))
                 && (path == top || path.parent().is_some_and(|parent| directories.contains_key(parent)));
             if !is_inside {
@@ -141,6 +141,7 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
             saved.files += 1;
         }
 
+        // Set the times of directories last, because creating an entry changes them.
         for (path, time) in directories {
             set_time(&path, time).map_err(|error| Error::file(destination, &error))?;
         }
@@ -196,12 +197,8 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
 fn set_time(path: &Path, time: Option<Time>) -> io::Result<()> {
     let Some(Time(at)) = time else { return Ok(()) };
     let time = Timespec { tv_sec: (at.0 / 1000) as i64, tv_nsec: (at.0 % 1000 * 1_000_000) as i64 };
-    Ok(utimensat(
-        CWD,
-        path,
-        &Timestamps { last_access: time, last_modification: time },
-        AtFlags::SYMLINK_NOFOLLOW,
-    )?)
+    let times = Timestamps { last_access: time, last_modification: time };
+    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 fn publish(from: &Path, to: &Path) -> io::Result<()> {

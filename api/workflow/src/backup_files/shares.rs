@@ -88,23 +88,27 @@ impl Shares {
         let mut root = Node { path: "/".into(), layers: Vec::new() };
         let mut mounts = Vec::new();
         for mount in &self.mounts {
-            let Some(found) = on_share(&mut tree, order, mount.share, &mount.directory)? else { continue };
+            let Some(directory) = find_on_share(&mut tree, order, mount.share, &mount.directory)? else {
+                continue;
+            };
             if mount.path == "/" {
-                root.layers = found.layers;
+                root.layers = directory.layers;
             } else {
-                mounts.push(Node { path: Path::new(&self.base).join(&mount.path), layers: found.layers });
+                mounts.push(Node { path: Path::new(&self.base).join(&mount.path), layers: directory.layers });
             }
         }
 
+        // The file `current` has the id of the container's root, whose upper layer holds what it has written.
         if let Some(share) = self.image_share
-            && let Some(current) = on_share(&mut tree, order, share, &format!("{DIRECTORY}/roots/current"))?
+            && let Some(current) =
+                find_on_share(&mut tree, order, share, &format!("{DIRECTORY}/roots/current"))?
         {
             let size_bytes = tree.stat(&current)?.file.size_bytes;
             let mut id = Vec::<u8>::new();
             tree.copy(&current, size_bytes, &mut id)?;
             let upper = format!("{DIRECTORY}/roots/{}/upper", String::from_utf8_lossy(&id));
-            if let Some(found) = on_share(&mut tree, order, share, &upper)? {
-                root.layers.extend(found.layers);
+            if let Some(directory) = find_on_share(&mut tree, order, share, &upper)? {
+                root.layers.extend(directory.layers);
             }
         }
 
@@ -113,9 +117,14 @@ impl Shares {
     }
 }
 
-fn on_share(tree: &mut Tree, order: &FileSearch, share: ResourceId, path: &str) -> io::Result<Option<Node>> {
+fn find_on_share(
+    tree: &mut Tree,
+    order: &FileSearch,
+    share: ResourceId,
+    path: &str,
+) -> io::Result<Option<Node>> {
     let system = order.disks.iter().position(|disk| disk.volume == share);
-    let root =
-        tree.root_of(system.ok_or_else(|| io::Error::other(format!("the backup lacks the share {share}")))?);
+    let system = system.ok_or_else(|| io::Error::other(format!("the backup lacks the share {share}")))?;
+    let root = tree.root_of(system);
     tree.find(&root, Path::new(&format!("{EXPORTED}/{path}")))
 }

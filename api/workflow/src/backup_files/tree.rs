@@ -122,16 +122,17 @@ impl Tree {
 
     fn child(&mut self, directory: &Node, name: &OsStr) -> io::Result<Option<Node>> {
         let mut children = self.children(directory)?;
-        let exact = children.remove(name);
-        if exact.is_some() || !directory.layers.iter().any(|(system, _)| self.systems[*system].ignores_case())
-        {
-            return Ok(exact);
+        if let Some(exact) = children.remove(name) {
+            return Ok(Some(exact));
+        }
+
+        let ignores_case = directory.layers.iter().any(|(system, _)| self.systems[*system].ignores_case());
+        if !ignores_case {
+            return Ok(None);
         }
 
         let wanted = name.to_string_lossy().to_lowercase();
-        Ok(children
-            .into_iter()
-            .find(|(name, _)| name.to_string_lossy().to_lowercase() == wanted)
-            .map(|(_, node)| node))
+        let child = children.into_iter().find(|(name, _)| name.to_string_lossy().to_lowercase() == wanted);
+        Ok(child.map(|(_, node)| node))
     }
 }

@@ -10,7 +10,7 @@ use data_encoding::HEXUPPER;
 use scp_formats::dump::lexer::{self, Kind, Token};
 use tokio::net::TcpStream;
 
-use super::exact::{self, Column, REFUSED};
+use super::exact::{self, Column, ColumnKind, REFUSED};
 
 /// A range of the definition, and the text to replace it.
 type Edit = (Range<usize>, String);
@@ -33,14 +33,11 @@ pub(super) async fn exact(server: &mut TcpStream, table: &str, printed: &[u8]) -
     let known = exact::columns(server, table).await?;
     for tokens in elements(printed) {
         let [first, ..] = &tokens[..] else { continue };
-        let Some(column) =
-            known.iter().find(|column| column.name.as_bytes() == &printed[first.range.clone()])
-        else {
-            continue;
-        };
+        let name = &printed[first.range.clone()];
+        let Some(column) = known.iter().find(|column| column.name.as_bytes() == name) else { continue };
 
-        let found = Printed { table, column, text: printed, tokens };
-        match found.correct(server, &mut edits, &mut definition.numbered).await {
+        let printed_column = Printed { table, column, text: printed, tokens };
+        match printed_column.correct(server, &mut edits, &mut definition.numbered).await {
             Ok(()) => {}
             Err(error) if error.kind() == REFUSED => definition.warnings.push(format!(
                 "the export may have changed the definition of column {} in table {table}: {error}",
@@ -50,6 +47,7 @@ pub(super) async fn exact(server: &mut TcpStream, table: &str, printed: &[u8]) -
         }
     }
 
+    // Apply the last edit first, so that the ranges of the earlier ones stay valid.
     definition.text = printed.to_vec();
     for (range, text) in edits.into_iter().rev() {
         definition.text.splice(range, text.into_bytes());
@@ -67,9 +65,18 @@ fn elements(printed: &[u8]) -> Vec<Vec<Token>> {
         match (text, depth) {
             (b"(", 0) | (b",", 1) => elements.push(Vec::new()),
             (b")", 1) => break,
-            _ => elements.last_mut().into_iter().for_each(|element| element.push(token.clone())),
+            _ => {
+                if let Some(element) = elements.last_mut() {
+                    element.push(token.clone());
+                }
+            }
         }
-        depth += i32::from(text == b"(") - i32::from(text == b")");
+
+        match text {
+            b"(" => depth += 1,
+            b")" => depth -= 1,
+            _ => {}
+        }
     }
 
     elements
@@ -89,6 +96,10 @@ impl Printed<'_> {
         self.tokens.get(at).map_or(&[][..], |token| &self.text[token.range.clone()])
     }
 
+    fn type_name(&self) -> &[u8] {
+        self.token(1)
+    }
+
     /// Appends the edits that make this column's definition exact, in text order. Adds the column to
     /// [`Definition::numbered`] if it must be dumped as numbers.
     async fn correct(
@@ -99,17 +110,21 @@ impl Printed<'_> {
     ) -> io::Result<()> {
         let mut is_numbered = false;
         let mut has_empty_member = false;
-        if matches!(self.token(1), b"enum" | b"set") {
+        if matches!(self.type_name(), b"enum" | b"set") {
+            // The members follow the name, the type and the opening parenthesis.
             let listed = self.tokens.iter().skip(3).take_while(|token| self.text[token.range.start] != b')');
             let listed: Vec<&Token> = listed.filter(|token| token.kind == Kind::String).collect();
             let mut seen = BTreeSet::new();
             let edits_before = edits.len();
-            for (at, member) in self.members(server, listed.len()).await?.split_terminator(',').enumerate() {
-                let Some((is_found, hex)) = member.split_at_checked(1) else { break };
+            let members = self.members(server, listed.len()).await?;
+            for (at, member) in members.split_terminator(',').enumerate() {
+                let Some((flag, hex)) = member.split_at_checked(1) else { break };
                 let Some(token) = listed.get(at) else { break };
-                is_numbered |= is_found != "1" || hex.is_empty() || !seen.insert(hex.to_owned());
+                is_numbered |= flag != "1" || hex.is_empty() || !seen.insert(hex.to_owned());
                 has_empty_member |= hex.is_empty();
-                edits.extend(self.replacement(token, hex));
+                if let Some(edit) = self.replacement(token, hex) {
+                    edits.push(edit);
+                }
             }
 
             if is_numbered || edits.len() > edits_before {
@@ -119,15 +134,18 @@ impl Printed<'_> {
 
         let default = (2..self.tokens.len()).find(|at| self.token(*at) == b"DEFAULT");
         if let Some(token) = default.and_then(|at| self.tokens.get(at + 1)) {
-            edits.extend(match self.token(1) {
+            let edit = match self.type_name() {
                 b"float" | b"double" | b"year" => self.number_default(server, token).await?,
                 b"char" | b"varchar" | b"binary" | b"varbinary" | b"enum" | b"set" => {
                     self.text_default(server, token).await?
                 }
                 _ => None,
-            });
+            };
+            if let Some(edit) = edit {
+                edits.push(edit);
+            }
 
-            if has_empty_member && self.token(1) == b"set" && token.kind == Kind::String {
+            if has_empty_member && self.type_name() == b"set" && token.kind == Kind::String {
                 return Err(io::Error::new(
                     REFUSED,
                     "MariaDB does not reveal whether its default has the empty member",
@@ -141,7 +159,7 @@ impl Printed<'_> {
     /// Queries the members of an `ENUM` or `SET`. Each is returned as a flag digit, its bytes in hexadecimal, and a
     /// comma. The flag is 0 if the collation treats the member's text as equal to an earlier member, and 1 otherwise.
     async fn members(&self, server: &mut TcpStream, count: usize) -> io::Result<String> {
-        let number = if self.token(1) == b"set" { "1 << (i - 1)" } else { "i" };
+        let number = if self.type_name() == b"set" { "1 << (i - 1)" } else { "i" };
         let list = format!(
             "BEGIN NOT ATOMIC DECLARE kept, parsed TYPE OF {}.{}; SET @scp_members = '';
              FOR i IN 1..{count} DO
@@ -171,13 +189,13 @@ impl Printed<'_> {
 
         let name = &self.column.name;
         let expression = match self.column.kind {
-            b'f' => format!("CAST(DEFAULT({name}) AS DOUBLE)"),
-            b'y' => format!("YEAR(DEFAULT({name}))"),
+            ColumnKind::Float => format!("CAST(DEFAULT({name}) AS DOUBLE)"),
+            ColumnKind::TwoDigitYear => format!("YEAR(DEFAULT({name}))"),
             _ => return Ok(None),
         };
 
         let stored = self.of_default(server, &expression).await?;
-        let loaded = if self.token(1) == b"float" { f64::from(printed as f32) } else { printed };
+        let loaded = if self.type_name() == b"float" { f64::from(printed as f32) } else { printed };
         if stored.parse() == Ok(loaded) {
             return Ok(None);
         }
@@ -194,7 +212,7 @@ impl Printed<'_> {
 
     fn may_be_inexact(&self, token: &Token) -> bool {
         let printed = &self.text[token.range.clone()];
-        let is_legacy = matches!(self.column.kind, b'b' | b'e');
+        let is_legacy = matches!(self.column.kind, ColumnKind::LegacyText | ColumnKind::LegacyMembers);
         printed.contains(&b'?') || str::from_utf8(printed).is_err() || is_legacy && !printed.is_ascii()
     }
 

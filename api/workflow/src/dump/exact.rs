@@ -28,7 +28,7 @@ pub(super) const REFUSED: io::ErrorKind = io::ErrorKind::InvalidInput;
 const DEFINITION_QUERY: &[u8] = b"\x03show create table ";
 /// The prefix of the query that reads a table's rows.
 const ROWS_QUERY: &[u8] = b"\x03SELECT /*!40001 SQL_NO_CACHE */ ";
-/// Query that returns a row for each column: its [`Column::kind`], 1 if it is visible, and its name.
+/// Query that returns a row for each column: the letter of its [`ColumnKind`], 1 if it is visible, and its name.
 const COLUMNS: &str = "
     SELECT CONCAT(CASE
             WHEN DATA_TYPE = 'float' OR COLUMN_TYPE LIKE 'double(%' THEN 'f'
@@ -46,8 +46,36 @@ const END: u8 = 0xfe;
 const ERROR: u8 = 0xff;
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// What may keep a column's values from being dumped exactly.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ColumnKind {
+    Float,
+    TwoDigitYear,
+    Geometry,
+    /// Text in a character set whose bytes may have no Unicode character.
+    LegacyText,
+    /// An `ENUM` or `SET` in such a character set.
+    LegacyMembers,
+    /// An `ENUM` or `SET` whose text does not identify the member.
+    Numbered,
+    Plain,
+}
+
+impl ColumnKind {
+    fn from_letter(letter: u8) -> Self {
+        match letter {
+            b'f' => Self::Float,
+            b'y' => Self::TwoDigitYear,
+            b'g' => Self::Geometry,
+            b'b' => Self::LegacyText,
+            b'e' => Self::LegacyMembers,
+            _ => Self::Plain,
+        }
+    }
+}
+
 pub(super) struct Column {
-    pub(super) kind: u8,
+    pub(super) kind: ColumnKind,
     is_visible: bool,
     /// The column's name, quoted.
     pub(super) name: String,
@@ -58,7 +86,7 @@ impl Column {
     fn parse(row: &[u8]) -> Option<Self> {
         let [kind, visible, name @ ..] = row else { return None };
         let name = format!("`{}`", String::from_utf8_lossy(name).replace('`', "``"));
-        Some(Self { kind: *kind, is_visible: *visible == b'1', name })
+        Some(Self { kind: ColumnKind::from_letter(*kind), is_visible: *visible == b'1', name })
     }
 
     fn expression(&self) -> String {
@@ -66,19 +94,19 @@ impl Column {
         match self.kind {
             // Dump negative zero as a tiny negative number, because MariaDB stores a negative zero only on
             // underflow.
-            b'f' => {
+            ColumnKind::Float => {
                 format!("IF({name} = 0 AND ATAN2({name}, -1) < 0, -1e-60, CAST({name} AS DOUBLE)) AS {name}")
             }
             // Select the four-digit year, because a `YEAR(2)` column is printed without its century.
-            b'y' => format!("YEAR({name}) AS {name}"),
+            ColumnKind::TwoDigitYear => format!("YEAR({name}) AS {name}"),
             // Dump an empty geometry as NULL. Empty values arise in existing rows when a `NOT NULL` geometry
             // column is added. `INSERT` rejects an empty value, but turns NULL back into one.
-            b'g' => format!("IF(LENGTH({name}) = 0, NULL, {name}) AS {name}"),
+            ColumnKind::Geometry => format!("IF(LENGTH({name}) = 0, NULL, {name}) AS {name}"),
             // Use `CONVERT`, because `CAST` would return NULL for a value above `max_allowed_packet`.
-            b'b' => format!("CONVERT({name} USING binary) AS {name}"),
+            ColumnKind::LegacyText => format!("CONVERT({name} USING binary) AS {name}"),
             // Dump an `ENUM` or `SET` as a number if its text does not identify the member.
-            b'n' => format!("CAST({name} AS UNSIGNED) AS {name}"),
-            _ => name.clone(),
+            ColumnKind::Numbered => format!("CAST({name} AS UNSIGNED) AS {name}"),
+            ColumnKind::LegacyMembers | ColumnKind::Plain => name.clone(),
         }
     }
 }
@@ -102,11 +130,8 @@ impl<'a> RowsQuery<'a> {
             let range = tokens.next()?.range;
             match &text[range.clone()] {
                 "FROM" => {
-                    return Some(Self {
-                        columns,
-                        table: &text[tokens.next()?.range],
-                        rest: &text[range.start..],
-                    });
+                    let table = &text[tokens.next()?.range];
+                    return Some(Self { columns, table, rest: &text[range.start..] });
                 }
                 "," => {}
                 column => columns.push(column),
@@ -167,7 +192,8 @@ pub(super) fn copy(
         line.clear();
     }
 
-    to.flush().map(|()| warnings)
+    to.flush()?;
+    Ok(warnings)
 }
 
 /// Relays one connection to a port of this machine, until either side closes it.
@@ -215,6 +241,7 @@ impl Session {
     /// Forwards one request from `mariadb-dump` to the server. All earlier responses have been read by then,
     /// so the relay can first run its own queries on the same connection.
     async fn pass(&mut self, mut packet: Packet) -> io::Result<()> {
+        // Packet 1 is the client's handshake response, which starts with its capability flags.
         if packet.number == 1
             && let [low, high, ..] = &packet.body[..]
             && u16::from_le_bytes([*low, *high]) & OPAQUE != 0
@@ -239,11 +266,11 @@ impl Session {
         let mut known = columns(&mut self.server, query.table).await?;
         for column in &mut known {
             if self.numbered.contains(&column.name) {
-                column.kind = b'n';
+                column.kind = ColumnKind::Numbered;
             }
         }
 
-        let geometries = known.iter().filter(|column| column.kind == b'g');
+        let geometries = known.iter().filter(|column| column.kind == ColumnKind::Geometry);
         let unset: Vec<String> = geometries.map(|column| format!("LENGTH({}) = 0", column.name)).collect();
         if !unset.is_empty() {
             let any = format!(
@@ -318,7 +345,11 @@ async fn read_values(server: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<Ve
             }
             [END, ..] if is_described => return Ok(values),
             [END, ..] => is_described = true,
-            row if is_described => values.extend(last_value(row).map(<[u8]>::to_vec)),
+            row if is_described => {
+                if let Some(value) = last_value(row) {
+                    values.push(value.to_vec());
+                }
+            }
             [OK, ..] => return Ok(values),
             _ => {}
         }
@@ -351,7 +382,9 @@ async fn read_packet(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Packet> 
 
 /// Writes one packet. Even a table's 1,017 columns make a query far below the 16 MiB limit of a packet.
 async fn write_packet(to: &mut TcpStream, packet: &Packet) -> io::Result<()> {
-    to.write_all(&[&packet.body.len().to_le_bytes()[..3], &[packet.number], &packet.body].concat()).await
+    let [low, middle, high, ..] = packet.body.len().to_le_bytes();
+    let header = [low, middle, high, packet.number];
+    to.write_all(&[&header[..], &packet.body[..]].concat()).await
 }
 
 #[cfg(test)]

@@ -177,10 +177,8 @@ impl Import<'_> {
     }
 
     fn earlier_sessions(&self) -> impl Iterator<Item = String> {
-        self.load
-            .attempt
-            .into_iter()
-            .flat_map(|attempt| (1..attempt.number).map(move |number| session(Attempt { number, ..attempt })))
+        let earlier = |attempt: Attempt| (1..attempt.number).map(move |number| Attempt { number, ..attempt });
+        self.load.attempt.into_iter().flat_map(earlier).map(session)
     }
 
     fn announce(&self) {
@@ -198,9 +196,9 @@ impl Import<'_> {
         }
 
         let mut is_empty = load.purpose != Purpose::Import || load.dump.replace_data;
-        if load.has_reached(COMMITTING)
-            && !target.query(&format!("SELECT to_regnamespace('{marker}')"))?.is_empty()
-        {
+        let was_committed = load.has_reached(COMMITTING)
+            && !target.query(&format!("SELECT to_regnamespace('{marker}')"))?.is_empty();
+        if was_committed {
             // The marker schema shows that an earlier attempt committed the import, but that commit may not
             // have reached a replica. Commit a trivial change, which waits for replication.
             target.query(&format!("COMMENT ON SCHEMA {marker} IS 'complete'"))?;
@@ -225,10 +223,12 @@ impl Import<'_> {
             if load.attempt.is_some() {
                 statements.push(format!("CREATE SCHEMA {marker}"));
             }
-            statements.extend(self.record_statement(report)?);
+            if let Some(statement) = self.record_statement(report)? {
+                statements.push(statement);
+            }
 
-            let first = statements.join("; ");
-            self.send_to_postgres(&first, report, || self.save(COMMITTING))?;
+            let preamble = statements.join("; ");
+            self.send_to_postgres(&preamble, report, || self.save(COMMITTING))?;
         }
 
         self.save(DONE).map_err(io_failed)?;
@@ -286,11 +286,16 @@ impl Import<'_> {
         }
         self.save(if is_empty { EMPTY } else { STARTED }).map_err(io_failed)?;
 
-        let first = load
+        let preamble = load
             .attempt
             .map(|attempt| format!("DO GET_LOCK('{}', 0);", session(attempt)))
             .unwrap_or_default();
-        if is_seed { self.seed_mariadb(&first, report) } else { self.fill_mariadb(&first, report) }?;
+        if is_seed {
+            self.seed_mariadb(&preamble, report)?;
+        } else {
+            self.fill_mariadb(&preamble, report)?;
+        }
+
         self.save(DONE).map_err(io_failed)?;
         Ok(if is_empty { Loaded::IntoEmpty } else { Loaded::BesideOthers })
     }
@@ -301,34 +306,40 @@ impl Import<'_> {
         let Login { name, database, .. } = self.target.login;
         let tables = self.target.query(MARIADB_TABLES)?;
         let is_partial = tables.lines().any(|table| table == MARKER) && tables.lines().count() > 1;
-        match self.load.purpose {
-            Purpose::Restore if is_partial => self.clear().map(|()| true),
-            // Do not clear the partial import, because users may have written to the database since.
-            _ if is_partial => Err(Error::failed(format!("an earlier import into {name} was interrupted"))
-                .because(format!("its database {database} has a part of the dump, and the table {MARKER}"))
-                .remedy(
-                    "to drop all its tables and import the dump, repeat the command with --replace-data",
-                )),
-            _ => Ok(tables.lines().all(|table| table == MARKER)),
+        if !is_partial {
+            return Ok(tables.lines().all(|table| table == MARKER));
         }
+
+        if self.load.purpose == Purpose::Restore {
+            self.clear()?;
+            return Ok(true);
+        }
+
+        // Do not clear the partial import, because users may have written to the database since.
+        Err(Error::failed(format!("an earlier import into {name} was interrupted"))
+            .because(format!("its database {database} has a part of the dump, and the table {MARKER}"))
+            .remedy("to drop all its tables and import the dump, repeat the command with --replace-data"))
     }
 
-    fn fill_mariadb(&self, first: &str, report: &Report) -> Result<()> {
-        self.send_to_mariadb(first, report)?;
+    fn fill_mariadb(&self, preamble: &str, report: &Report) -> Result<()> {
+        self.send_to_mariadb(preamble, report)?;
         self.grant_privileges(&report.accounts)?;
-        self.record_statement(report)?.map_or(Ok(()), |sql| self.target.query(&sql).map(drop))
+        if let Some(sql) = self.record_statement(report)? {
+            self.target.query(&sql)?;
+        }
+        Ok(())
     }
 
     /// Loads an application's initial dump into a MariaDB database. A failed load leaves the database without tables.
-    fn seed_mariadb(&self, first: &str, report: &Report) -> Result<()> {
+    fn seed_mariadb(&self, preamble: &str, report: &Report) -> Result<()> {
         self.target.query(&format!("CREATE TABLE IF NOT EXISTS {MARKER} (id INT PRIMARY KEY)"))?;
-        self.fill_mariadb(first, report).map_err(|mut error| {
+        if let Err(mut error) = self.fill_mariadb(preamble, report) {
             if self.clear().is_ok() {
                 error.why.retain(|why| why != INCOMPLETE);
                 error.why.push("nothing of the dump remains, so the command can be repeated".into());
             }
-            error
-        })?;
+            return Err(error);
+        }
 
         self.target.query(&format!("DROP TABLE IF EXISTS {MARKER}")).map(drop)
     }
@@ -353,9 +364,10 @@ fn apply_settings(target: &Target) -> Result<Vec<String>> {
     }
 
     let dump = io::Cursor::new(magic).chain(dump);
-    let settings = match magic == *ARCHIVE_MAGIC {
-        true => archived_settings(target, dump)?,
-        false => commented_settings(dump, target.login.engine).map_err(io_failed)?,
+    let settings = if magic == *ARCHIVE_MAGIC {
+        archived_settings(target, dump)?
+    } else {
+        commented_settings(dump, target.login.engine).map_err(io_failed)?
     };
 
     let name = &target.login.database;
@@ -428,10 +440,11 @@ fn commented_settings(dump: impl Read, engine: Engine) -> io::Result<Vec<String>
         if !line.starts_with("-- ") {
             break;
         }
-        let setting = line.strip_prefix(SETTING_COMMENT);
-        settings.extend(
-            setting.filter(|setting| engine == Engine::Postgres || is_collation(setting)).map(str::to_owned),
-        );
+        if let Some(setting) = line.strip_prefix(SETTING_COMMENT)
+            && (engine == Engine::Postgres || is_collation(setting))
+        {
+            settings.push(setting.to_owned());
+        }
     }
     Ok(settings)
 }

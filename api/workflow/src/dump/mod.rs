@@ -104,8 +104,8 @@ impl DatabaseLogin {
             return Ok(None);
         }
         let Some(attempt) = host.attempt() else { return Ok(None) };
-        let name = format!("dump-{:08x}", attempt.operation.as_u128() as u32);
 
+        let name = format!("dump-{:08x}", attempt.operation.as_u128() as u32);
         let password = new_password();
         let login = Self { user: Some(name.clone()), password: Some(password.clone()), ..self.clone() };
         let change = DatabaseChange { user: Some(DatabaseUser { name, password }), ..Default::default() };
@@ -147,14 +147,20 @@ pub async fn load(into: &DatabaseLogin, dump: &Dump, purpose: Purpose, host: &dy
     let may_gain_row_security =
         purpose == Purpose::Import && login.engine == Engine::Postgres && !login.has_row_security;
     let apps = if may_gain_row_security { apps_beside(&login, host).await? } else { Vec::new() };
-    let default_owners = apps.iter().filter_map(|app| {
-        let mut bindings = app.spec.databases.iter();
-        let bound = bindings.find(|bound| bound.database.id == login.id && bound.schema == login.database)?;
-        let stated_users = app.spec.logins.users.iter().cloned().collect();
-        let owner = DefaultOwner { app: app.name.clone(), user: bound.user.clone(), stated_users };
-        is_default_user(&bound.user, &app.name).then_some(owner)
-    });
-    run_load(&login, Load::new(dump, purpose, default_owners.collect()), host).await
+    let default_owners = apps.iter().filter_map(|app| default_owner_of(app, &login)).collect();
+    run_load(&login, Load::new(dump, purpose, default_owners), host).await
+}
+
+/// Describes an application that is bound to the logical database as its default user.
+fn default_owner_of(app: &Resource<App>, login: &Login) -> Option<DefaultOwner> {
+    let mut bindings = app.spec.databases.iter();
+    let bound = bindings.find(|bound| bound.database.id == login.id && bound.schema == login.database)?;
+    if !is_default_user(&bound.user, &app.name) {
+        return None;
+    }
+
+    let stated_users = app.spec.logins.users.iter().cloned().collect();
+    Some(DefaultOwner { app: app.name.clone(), user: bound.user.clone(), stated_users })
 }
 
 /// Imports the dump of a push.
@@ -220,13 +226,16 @@ async fn run_while_reachable(job: Job, login: &Login, file: &str, host: &dyn Hos
         while answered_at.elapsed() < host.wait_limit().max(10 * PROBE_INTERVAL) {
             sleep(PROBE_INTERVAL).await;
             let is_down = match client.probe("databases", &login.id).await {
-                Ok(found) => found.is_awaited() || found.state == ServiceState::Stopped,
+                Ok(probe) => probe.is_awaited() || probe.state == ServiceState::Stopped,
                 Err(error) => error.problem().is_none(),
             };
 
             // A database that refuses its applications, as a read-only one does, still serves this job.
             let is_ready = async {
-                client.get_resource::<Database>(&login.id, None).await.is_ok_and(|found| found.spec.ready)
+                client
+                    .get_resource::<Database>(&login.id, None)
+                    .await
+                    .is_ok_and(|database| database.spec.ready)
             };
             if !is_down || is_ready.await {
                 answered_at = Instant::now();

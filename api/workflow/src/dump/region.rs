@@ -69,14 +69,11 @@ impl Import<'_> {
         let is_adopted = match self.wanted_sort_order(region) {
             None => true,
             Some(SortOrder::CodePoints | SortOrder::Locale(_)) => self.missing_locale(region)?.is_none(),
-            // Clients of a database with another character set rely on that set.
-            Some(SortOrder::Collation(_))
-                if target.query("SELECT @@character_set_database")? != "utf8mb4" =>
-            {
-                true
-            }
             Some(SortOrder::Collation(name)) => {
-                target.attempt(&format!("ALTER DATABASE `{}` COLLATE {name}", login.database))?
+                // Clients of a database with another character set rely on that set.
+                let has_other_charset = target.query("SELECT @@character_set_database")? != "utf8mb4";
+                has_other_charset
+                    || target.attempt(&format!("ALTER DATABASE `{}` COLLATE {name}", login.database))?
             }
         };
 
@@ -94,10 +91,12 @@ impl Import<'_> {
         let login = self.target.login;
         for (name, setting) in &report.settings {
             let is_set = super::load::set_default(self.target, setting)?;
-            self.target.context.say(&match is_set {
-                true => format!("  kept: the setting {name:?}"),
-                false => format!("warning: {} cannot take the dump's setting {name:?}", login.title()),
-            });
+            let message = if is_set {
+                format!("  kept: the setting {name:?}")
+            } else {
+                format!("warning: {} cannot take the dump's setting {name:?}", login.title())
+            };
+            self.target.context.say(&message);
         }
 
         Ok(())

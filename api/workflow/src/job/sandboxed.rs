@@ -76,7 +76,9 @@ pub fn main() -> io::Result<()> {
     let errors = sandbox.last_errors()?;
     let ended = match ended {
         Ok(outcome) => {
-            errors.iter().for_each(|line| sandbox.say(line));
+            for line in &errors {
+                sandbox.say(line);
+            }
             Ok(Outcome { printed: sandbox.printed.into_inner().unwrap_or_default(), ..outcome })
         }
         Err(mut error) => {
@@ -88,12 +90,12 @@ pub fn main() -> io::Result<()> {
         }
     };
 
-    let sentences = ended
-        .as_ref()
-        .err()
-        .into_iter()
-        .flat_map(|error| [&error.what].into_iter().chain(&error.why).chain(&error.remedy));
-    let codes = codes.of(sentences.map(String::as_str)).within(TEXT_BYTES_MAX);
+    let mut sentences: Vec<&String> = Vec::new();
+    if let Err(error) = &ended {
+        sentences.push(&error.what);
+        sentences.extend(error.why.iter().chain(&error.remedy));
+    }
+    let codes = codes.of(sentences.into_iter().map(String::as_str)).within(TEXT_BYTES_MAX);
     request(&Ask::End(ended, codes))
 }
 
@@ -101,7 +103,8 @@ async fn forward(listener: TcpListener) -> io::Result<()> {
     loop {
         let (mut client, _) = listener.accept().await?;
         let runner = open(&Ask::Database)?;
-        client.set_nodelay(true).and(runner.set_nonblocking(true))?;
+        client.set_nodelay(true)?;
+        runner.set_nonblocking(true)?;
         let mut runner = tokio::net::UnixStream::from_std(runner)?;
         tokio::spawn(async move {
             tokio::io::copy_bidirectional_with_sizes(&mut client, &mut runner, BUFFER_BYTES, BUFFER_BYTES)
@@ -210,7 +213,8 @@ impl Seek for StoredInput {
         };
 
         let position = position.ok_or(io::ErrorKind::InvalidInput)?;
-        if std::mem::replace(&mut self.position, position) != position {
+        if position != self.position {
+            self.position = position;
             self.connection = None;
         }
         Ok(position)

@@ -128,12 +128,15 @@ pub async fn list_keypairs(client: &Client, project: &str) -> Result<Vec<v1::Key
 
 /// Lists a project's images, excluding those shared by other projects.
 pub async fn list_images(client: &Client, project: &str) -> Result<Vec<v1::Image>> {
-    let all = collect(query(project), |query| client.list_images(query)).await?;
-    Ok(all.into_iter().filter(|image| image.project.id == project).collect())
+    let images = collect(query(project), |query| client.list_images(query)).await?;
+    Ok(images.into_iter().filter(|image| image.project.id == project).collect())
 }
 
-fn remove<T>(all: &mut Vec<T>, is_it: impl Fn(&T) -> bool) -> bool {
-    all.iter().position(is_it).map(|at| all.remove(at)).is_some()
+/// Removes the first object that matches. Returns whether there was one.
+fn remove<T>(objects: &mut Vec<T>, matches: impl Fn(&T) -> bool) -> bool {
+    let Some(index) = objects.iter().position(matches) else { return false };
+    objects.remove(index);
+    true
 }
 
 /// Validates the names of all objects of one kind. The names identify the objects, and are used in file paths
@@ -152,8 +155,8 @@ fn check_names<'a>(kind: &str, names: impl IntoIterator<Item = &'a String>) -> R
     Ok(())
 }
 
-fn names<T>(all: &[Resource<T>]) -> impl Iterator<Item = &String> {
-    all.iter().map(|resource| &resource.name)
+fn names<T>(resources: &[Resource<T>]) -> impl Iterator<Item = &String> {
+    resources.iter().map(|resource| &resource.name)
 }
 
 impl Description {
@@ -275,7 +278,9 @@ impl Description {
     pub fn disks_of(&self, vm: &v1::Vm) -> Option<Vec<&Resource<v1::Volume>>> {
         let disks =
             vm.volumes.iter().filter_map(|disk| self.volumes.iter().find(|volume| volume.id == disk.id));
-        Some(disks.collect::<Vec<_>>()).filter(|disks| disks.first().is_some_and(|disk| disk.spec.boots))
+        let disks: Vec<_> = disks.collect();
+        let has_boot_volume = disks.first().is_some_and(|disk| disk.spec.boots);
+        has_boot_volume.then_some(disks)
     }
 
     /// The ports of a VM, in the guest's order.
@@ -285,6 +290,7 @@ impl Description {
             .iter()
             .filter(|port| port.spec.vm.as_ref().is_some_and(|attached| attached.id == vm.id));
         let mut ports: Vec<_> = own.filter(|port| self.has_network(&port.spec.network)).collect();
+        // The port with the VM's own MAC address comes first.
         ports.sort_by_key(|port| (port.spec.mac != vm.mac, &port.id));
         ports
     }

@@ -20,13 +20,16 @@ pub async fn drained(host: &dyn Host, client: &Client, id: &str) -> Result<v1::N
             return Ok(Err(what));
         }
 
-        Ok(serving(&node, 0).map_or(Ok(node), Err))
+        if let Some(remaining) = describe_remaining(&node, 0) {
+            return Ok(Err(remaining));
+        }
+        Ok(Ok(node))
     })
     .await
 }
 
 /// Describes the instances and shares that a node still has, unless only the `staying` ones are left.
-fn serving(node: &v1::Node, staying: usize) -> Option<String> {
+fn describe_remaining(node: &v1::Node, staying: usize) -> Option<String> {
     let instances = to_usize(node.app_instances);
     let shares = to_usize(node.shares_served);
     if instances + shares <= staying {
@@ -77,7 +80,7 @@ pub async fn emptied(host: &dyn Host, client: &Client, name: &str, preview: &v1:
         let left = if vms + primaries > 0 {
             Some(format!("{} and {} still to move", count(vms, "VM"), count(primaries, "database")))
         } else {
-            serving(&node, preview.staying_apps.len())
+            describe_remaining(&node, preview.staying_apps.len())
         };
         Ok(left.map_or(Ok(()), Err))
     })
@@ -99,7 +102,10 @@ pub async fn dispensable(
         let silent = preview.unanswered.iter().find(|service| !broken.contains(&service.id));
         let silent =
             silent.map(|service| format!("{} does not answer yet: {}", service.name, service.reason));
-        Ok(preview.waits_for.first().cloned().or(silent).map_or(Ok(preview), Err))
+        if let Some(awaited) = preview.waits_for.first().cloned().or(silent) {
+            return Ok(Err(awaited));
+        }
+        Ok(Ok(preview))
     })
     .await
 }

@@ -36,7 +36,9 @@ pub async fn volume(host: &dyn Host, client: &Client, id: &str) -> Result<v1::Re
         Ok(if current >= possible { Ok(volume) } else { Err(format!("on {current} of {wanted} nodes")) })
     })
     .await?;
-    works(host, client, &volume).await.map(|()| volume)
+
+    works(host, client, &volume).await?;
+    Ok(volume)
 }
 
 /// Waits until a database accepts writes, has applied its entire spec, and serves its clients.
@@ -65,14 +67,6 @@ async fn await_database(
     id: &str,
     awaited: Awaited,
 ) -> Result<v1::Resource<v1::Database>> {
-    let refusal = |database: &v1::Database| {
-        if database.members.is_empty() {
-            return database.build_failure.clone();
-        }
-        let mut messages = database.members.iter().filter_map(|member| member.message.clone());
-        messages.find(|message| message.starts_with(RESTORE_REFUSED))
-    };
-
     if client
         .get_resource::<v1::Database>(id, None)
         .await
@@ -84,47 +78,58 @@ async fn await_database(
     let started = Instant::now();
     let database = until(host, "the database", &format!("scpctl db show {id}"), || async {
         let database = client.get_resource::<v1::Database>(id, None).await?;
-        let phases = database.spec.members.iter().map(|member| {
-            // The driver reports a replica that starts before its primary as failing. That is normal here, so
-            // describe the replica as waiting instead.
-            if member
-                .message
-                .as_deref()
-                .is_some_and(|text| text.contains("it waits for the primary to answer"))
-            {
-                return format!("{} waits for the primary to answer", member.node.name);
-            }
-
-            let message = member.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
-            format!("{} is {}{message}", member.node.name, member.phase)
-        });
-
-        let phases: Vec<String> = phases.collect();
-        let what = if phases.is_empty() { "waiting for a node".into() } else { phases.join(", ") };
-        let what = match &database.spec.obstacle {
-            Some(obstacle) => format!("{what}: {obstacle}"),
-            None => what,
-        };
-
         if refusal(&database.spec).is_some() {
             return Ok(Ok(database));
         }
         if !database.spec.ready {
-            return Ok(Err(what));
+            return Ok(Err(describe_database(&database.spec)));
         }
         if awaited == Awaited::Ready {
             return Ok(Ok(database));
         }
 
-        Ok(probe::problem(host, client, "databases", id)
-            .await?
-            .map_or(Ok(database), |found| Err(probe::progress(host, started, found))))
+        Ok(match probe::problem(host, client, "databases", id).await? {
+            Some(problem) => Err(probe::progress(host, started, problem)),
+            None => Ok(database),
+        })
     })
     .await?;
 
     match refusal(&database.spec) {
         Some(why) => Err(Error::failed(why).remedy(format!("scpctl db delete {}", database.name))),
         None => Ok(database),
+    }
+}
+
+/// Returns why a database will never start: its runtime cannot be built, or its restore was refused.
+fn refusal(database: &v1::Database) -> Option<String> {
+    if database.members.is_empty() {
+        return database.build_failure.clone();
+    }
+    let mut messages = database.members.iter().filter_map(|member| member.message.clone());
+    messages.find(|message| message.starts_with(RESTORE_REFUSED))
+}
+
+/// Describes what a database that is not ready is doing.
+fn describe_database(database: &v1::Database) -> String {
+    let mut phases = Vec::new();
+    for member in &database.members {
+        // The driver reports a replica that starts before its primary as failing. That is normal here, so
+        // describe the replica as waiting instead.
+        let awaits_primary =
+            member.message.as_deref().is_some_and(|text| text.contains("it waits for the primary to answer"));
+        if awaits_primary {
+            phases.push(format!("{} waits for the primary to answer", member.node.name));
+        } else {
+            let message = member.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+            phases.push(format!("{} is {}{message}", member.node.name, member.phase));
+        }
+    }
+
+    let what = if phases.is_empty() { "waiting for a node".into() } else { phases.join(", ") };
+    match &database.obstacle {
+        Some(obstacle) => format!("{what}: {obstacle}"),
+        None => what,
     }
 }
 
@@ -143,7 +148,7 @@ pub async fn until<T, F: Future<Output = Looked<T>>>(
     let deadline = start + host.wait_limit();
     loop {
         match look().await.map_err(Error::from) {
-            Ok(Ok(found)) => return Ok(found),
+            Ok(Ok(value)) => return Ok(value),
             Ok(Err(what)) | Err(Error { exit: Exit::Unavailable, what, .. }) => progress.say(&what),
             Err(error) => return Err(error),
         }

@@ -57,27 +57,34 @@ pub fn instance(instance: &v1::AppInstance) -> String {
 
 /// Judges the state of a rollout. `release` is the one that the change has created.
 fn judge(app: &v1::App, release: Option<u64>) -> Verdict {
-    let Some(number) = release else {
-        let wanted = usize::from(app.wanted_instances);
-        return match app.phase {
-            AppPhase::Stopped => Verdict::Reached,
-            AppPhase::Running if serving(app).count() == wanted => Verdict::Reached,
-            AppPhase::Failed => Verdict::Hopeless(app.message.clone().unwrap_or("no release works".into())),
-            AppPhase::Stopping => Verdict::Waiting("stopping".into()),
-            _ => Verdict::Waiting(health(app)),
-        };
-    };
+    match release {
+        Some(number) => judge_release(app, number),
+        None => judge_instances(app),
+    }
+}
 
-    let Some(found) = app.releases.iter().find(|release| release.number == number) else {
+fn judge_instances(app: &v1::App) -> Verdict {
+    let wanted = usize::from(app.wanted_instances);
+    match app.phase {
+        AppPhase::Stopped => Verdict::Reached,
+        AppPhase::Running if serving(app).count() == wanted => Verdict::Reached,
+        AppPhase::Failed => Verdict::Hopeless(app.message.clone().unwrap_or("no release works".into())),
+        AppPhase::Stopping => Verdict::Waiting("stopping".into()),
+        _ => Verdict::Waiting(health(app)),
+    }
+}
+
+fn judge_release(app: &v1::App, number: u64) -> Verdict {
+    let Some(release) = app.releases.iter().find(|release| release.number == number) else {
         return Verdict::Hopeless("later releases have replaced it".into());
     };
 
-    match found.phase.as_str() {
+    match release.phase.as_str() {
         // The release is live, but wait for its remaining instances. If no older release is serving, a
         // release goes live as soon as its first instance is healthy.
         "live" if is_completing(app) => Verdict::Waiting(health(app)),
         "live" | "retired" => Verdict::Reached,
-        "failed" => Verdict::Hopeless(found.message.clone().unwrap_or_default()),
+        "failed" => Verdict::Hopeless(release.message.clone().unwrap_or_default()),
         "cancelled" => Verdict::Hopeless("a later change has cancelled it".into()),
         _ if matches!(app.phase, AppPhase::Stopped | AppPhase::Stopping) => {
             Verdict::Hopeless("the application was stopped meanwhile".into())
@@ -109,59 +116,62 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
     let id = changed.id.clone();
     let release = if is_stopped { None } else { changed.spec.next_release };
     let start = Instant::now();
-    let mut now = changed;
+    let mut app = changed;
     let mut progress = Progress::new(&id, release, host);
     // For a persistent application, start reading the log immediately. The job that stages the release's
     // files may already have finished, and its output would be missed.
-    progress.read_at =
-        if release.is_some() && now.spec.persistent_share.is_some() { Some(start) } else { None };
+    if release.is_some() && app.spec.persistent_share.is_some() {
+        progress.read_at = Some(start);
+    }
 
     // Why the last request got no answer, such as a city without a leader.
     let mut outage: Option<Error> = None;
     loop {
         let verdict = match &outage {
             Some(error) => Verdict::Waiting(error.what.clone()),
-            None => judge(&now.spec, release),
+            None => judge(&app.spec, release),
         };
-        progress.print(&now, &verdict).await;
+        progress.print(&app, &verdict).await;
 
         // Do not time out during a build or a release command: the city itself ends those if they hang.
         let is_preparing =
             |instance: &v1::AppInstance| ["build", "stage", "release"].contains(&instance.name.as_str());
         if outage.is_none()
-            && (now.spec.awaited_runtime.is_some() || now.spec.instances.iter().any(is_preparing))
+            && (app.spec.awaited_runtime.is_some() || app.spec.instances.iter().any(is_preparing))
         {
             host.extend_wait(start.elapsed().as_secs());
         }
 
         match verdict {
             Verdict::Reached => {
-                warn_if_degraded(&now, host);
-                wait::works(host, &client, &now).await?;
-                now.spec.next_release.take_if(|next| Some(*next) == release);
-                return Ok(now);
+                warn_if_degraded(&app, host);
+                wait::works(host, &client, &app).await?;
+                if app.spec.next_release == release {
+                    app.spec.next_release = None;
+                }
+                return Ok(app);
             }
-            Verdict::Hopeless(why) => return Err(failure(&now, release, why, &client).await),
+            Verdict::Hopeless(why) => return Err(failure(&app, release, why, &client).await),
             Verdict::Waiting(what) if start.elapsed() >= host.wait_limit() => {
                 let error = wait::timeout(host, &what);
                 return Err(match outage {
                     Some(outage) => Error { remedy: outage.remedy, ..error },
-                    None => now
+                    None => app
                         .spec
                         .message
                         .iter()
                         .fold(error, Error::because)
-                        .remedy(format!("scpctl app show {0}; scpctl app logs {0}", now.name)),
+                        .remedy(format!("scpctl app show {0}; scpctl app logs {0}", app.name)),
                 });
             }
             Verdict::Waiting(_) if outage.is_some() => {}
-            Verdict::Waiting(_) => progress.check_placement(&now, &client).await?,
+            Verdict::Waiting(_) => progress.check_placement(&app, &client).await?,
         }
 
         sleep(POLL).await;
         match client.get_resource(&id, None).await.map_err(Error::from) {
-            Ok(found) => {
-                now = found;
+            Ok(latest) => {
+                app = latest;
                 outage = None;
             }
             Err(error) if error.exit == Exit::Unavailable => outage = Some(error),
@@ -170,31 +180,31 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
     }
 }
 
-fn warn_if_degraded(now: &Application, host: &dyn Host) {
-    if matches!(now.spec.phase, AppPhase::Degraded | AppPhase::Unavailable) {
-        let shortage = terms::warning_text(&health(&now.spec));
-        let warning = match &now.spec.message {
+fn warn_if_degraded(app: &Application, host: &dyn Host) {
+    if matches!(app.spec.phase, AppPhase::Degraded | AppPhase::Unavailable) {
+        let shortage = terms::warning_text(&health(&app.spec));
+        let warning = match &app.spec.message {
             Some(why) => shortage.colon(why),
             None => shortage,
         };
-        let remedy = terms::see_why().colon(&format!("scpctl app explain {}", now.name));
+        let remedy = terms::see_why().colon(&format!("scpctl app explain {}", app.name));
         host.say(warning.then(&remedy).into());
     }
 }
 
-async fn failure(now: &Application, release: Option<u64>, why: String, client: &Client) -> Error {
-    let name = &now.name;
+async fn failure(app: &Application, release: Option<u64>, why: String, client: &Client) -> Error {
+    let name = &app.name;
     let what = release
         .map_or(format!("{name} does not run"), |release| format!("release {release} of {name} failed"));
-    let mut error = Error::failed(match now.spec.release {
-        Some(live) if healthy(&now.spec) > 0 => format!("{what}; release {live} keeps serving"),
-        Some(live) if now.spec.persistent_share.is_some() => format!("{what}; release {live} starts again"),
+    let mut error = Error::failed(match app.spec.release {
+        Some(live) if healthy(&app.spec) > 0 => format!("{what}; release {live} keeps serving"),
+        Some(live) if app.spec.persistent_share.is_some() => format!("{what}; release {live} starts again"),
         _ => what,
     });
     error.why.extend(why.lines().map(str::to_owned));
 
-    if now.spec.release.is_none()
-        && let Some(share) = now.spec.persistent_share.as_ref()
+    if app.spec.release.is_none()
+        && let Some(share) = app.spec.persistent_share.as_ref()
     {
         error.why.push(format!(
             "the next push finds what this release has written. To discard those files first: \
@@ -206,14 +216,18 @@ async fn failure(now: &Application, release: Option<u64>, why: String, client: &
     sleep(logs::POLL).await;
 
     let query = AppLogQuery { lines: Some(FAILURE_LINES), release, ..AppLogQuery::default() };
-    if let Ok(log) = client.app_log(v1::App::PATH, &now.id, &query).await {
+    if let Ok(log) = client.app_log(v1::App::PATH, &app.id, &query).await {
         // Drop duplicates, because every health check of every instance logs the same error.
         let mut seen = BTreeSet::new();
-        error.why.extend(log.lines.iter().filter(|line| seen.insert(&line.text)).map(logs::brief));
+        for line in &log.lines {
+            if seen.insert(&line.text) {
+                error.why.push(logs::brief(line));
+            }
+        }
     }
 
     // The state stores a build's refusal only as this text, which is frozen.
-    if let Some(project) = &now.project
+    if let Some(project) = &app.project
         && why.contains("its result cannot be stored: the project may have")
     {
         return error.remedy(format!(
@@ -251,7 +265,7 @@ impl<'a> Progress<'a> {
     fn new(id: &'a str, release: Option<u64>, host: &'a dyn Host) -> Self {
         let query = AppLogQuery { lines: Some(logs::LINES_MAX), release, ..AppLogQuery::default() };
         let tail = Tail::new(v1::App::PATH, id, query);
-        let now = Instant::now();
+        let started_at = Instant::now();
         let last_message = String::new();
         let phases = BTreeMap::new();
         Self {
@@ -261,20 +275,20 @@ impl<'a> Progress<'a> {
             phases,
             tail,
             read_at: None,
-            explained_at: now,
-            placeable_at: now,
+            explained_at: started_at,
+            placeable_at: started_at,
         }
     }
 
-    async fn print(&mut self, now: &Application, verdict: &Verdict) {
+    async fn print(&mut self, app: &Application, verdict: &Verdict) {
         // Inside an operation, do not report progress. The operation's record stores a limited number of
         // messages, and the space is needed for warnings.
         if self.host.attempt().is_some() {
             let what = if let Verdict::Waiting(what) = verdict { Some(what) } else { None };
-            return self.host.waiting(what.map(|what| terms::explanation(&now.name, what).into()));
+            return self.host.waiting(what.map(|what| terms::explanation(&app.name, what).into()));
         }
 
-        let release = now.spec.releases.iter().find(|release| Some(release.number) == self.release);
+        let release = app.spec.releases.iter().find(|release| Some(release.number) == self.release);
         let is_preparing =
             release.is_some_and(|release| matches!(release.phase.as_str(), "building" | "preparing"));
 
@@ -291,29 +305,30 @@ impl<'a> Progress<'a> {
             self.read_at = None;
         }
 
-        if is_preparing || release.is_some() && now.spec.persistent_share.is_some() {
+        if is_preparing || release.is_some() && app.spec.persistent_share.is_some() {
             self.read_at.get_or_insert_with(Instant::now);
         }
 
         if let Verdict::Waiting(what) = verdict
             && *what != self.last_message
         {
-            self.host.say(format!("{}: {what}", now.name));
+            self.host.say(format!("{}: {what}", app.name));
             self.last_message.clone_from(what);
         }
 
-        for current in now.spec.instances.iter().filter(|instance| Some(instance.release) == self.release) {
-            if self.phases.insert(current.epoch, current.phase.clone()).as_ref() != Some(&current.phase) {
+        for current in app.spec.instances.iter().filter(|instance| Some(instance.release) == self.release) {
+            let previous = self.phases.insert(current.epoch, current.phase.clone());
+            if previous.as_ref() != Some(&current.phase) {
                 self.host.say(format!("  {}", instance(current)));
             }
         }
     }
 
     /// Fails once no node has been able to take a missing instance for some time.
-    async fn check_placement(&mut self, now: &Application, client: &Client) -> Result<()> {
+    async fn check_placement(&mut self, app: &Application, client: &Client) -> Result<()> {
         // One placed instance is enough: the release then goes live with as many instances as fit.
-        if now.spec.awaited_runtime.is_some()
-            || now.spec.instances.iter().any(|instance| Some(instance.release) == self.release)
+        if app.spec.awaited_runtime.is_some()
+            || app.spec.instances.iter().any(|instance| Some(instance.release) == self.release)
         {
             self.placeable_at = Instant::now();
             return Ok(());
@@ -324,35 +339,32 @@ impl<'a> Progress<'a> {
         }
 
         self.explained_at = Instant::now();
-        let explanation = client.explain_copies::<v1::App>(&now.id, None).await.ok();
-        match explanation.filter(|explanation| {
+        let explanation = client.explain_copies::<v1::App>(&app.id, None).await.ok();
+        let explanation = explanation.filter(|explanation| {
             explanation.remedy.is_some() && !explanation.nodes.iter().any(|node| node.feasible)
-        }) {
-            None => self.placeable_at = Instant::now(),
-            Some(explanation) if self.placeable_at.elapsed() >= UNPLACEABLE_FOR => {
-                let what = format!("no node can take an instance of {}", now.name);
-                let outlook = match self.release {
-                    Some(number) => format!(
-                        "release {number} continues if a node can take it within {PLACEMENT_MINUTES_MAX} minutes, and fails otherwise"
-                    ),
-                    None => "the rollout continues in the background when one can".into(),
-                };
+        });
+        let Some(explanation) = explanation else {
+            self.placeable_at = Instant::now();
+            return Ok(());
+        };
 
-                let mut error = unplaceable(what, &explanation).because(outlook);
-                if explanation
-                    .nodes
-                    .iter()
-                    .filter_map(|node| node.why.as_ref())
-                    .any(|why| why.contains("memory"))
-                {
-                    error = error
-                        .because(format!("to request less: scpctl app scale {} --memory SIZE", now.name));
-                }
-                return Err(error);
-            }
-            Some(_) => {}
+        if self.placeable_at.elapsed() < UNPLACEABLE_FOR {
+            return Ok(());
         }
 
-        Ok(())
+        let what = format!("no node can take an instance of {}", app.name);
+        let outlook = match self.release {
+            Some(number) => format!(
+                "release {number} continues if a node can take it within {PLACEMENT_MINUTES_MAX} minutes, and fails otherwise"
+            ),
+            None => "the rollout continues in the background when one can".into(),
+        };
+
+        let mut error = unplaceable(what, &explanation).because(outlook);
+        let mut obstacles = explanation.nodes.iter().filter_map(|node| node.why.as_ref());
+        if obstacles.any(|why| why.contains("memory")) {
+            error = error.because(format!("to request less: scpctl app scale {} --memory SIZE", app.name));
+        }
+        Err(error)
     }
 }

@@ -24,19 +24,15 @@ impl Import<'_> {
                 continue;
             }
 
-            self.ensure(
-                network,
-                &v1::NetworkCreate { settings: network.spec.settings.clone(), ..Default::default() },
-            )
-            .await?;
+            let request = v1::NetworkCreate { settings: network.spec.settings.clone(), ..Default::default() };
+            self.ensure(network, &request).await?;
         }
 
-        for subnet in source
-            .subnets
-            .iter()
-            .filter(|subnet| source.has_network(&subnet.spec.network))
-            .collect::<Vec<_>>()
-        {
+        for subnet in &source.subnets {
+            if !source.has_network(&subnet.spec.network) {
+                continue;
+            }
+
             let request = v1::SubnetCreate {
                 network: subnet.spec.network.name.clone(),
                 range: subnet.spec.range.clone(),
@@ -53,9 +49,11 @@ impl Import<'_> {
             self.begin(group, &request).await.map_err(within("security group", &group.name))?;
         }
 
-        for port in
-            source.ports.iter().filter(|port| source.has_network(&port.spec.network)).collect::<Vec<_>>()
-        {
+        for port in &source.ports {
+            if !source.has_network(&port.spec.network) {
+                continue;
+            }
+
             let request = v1::PortCreate {
                 id: Some(port.id.clone()),
                 network: port.spec.network.name.clone(),
@@ -76,9 +74,9 @@ impl Import<'_> {
 
     /// Imports a group's rules. A rule can name any group, so all groups are created first.
     pub(super) async fn rules(&self, source: &Resource<v1::SecurityGroup>) -> Result<()> {
-        let Progress::Incomplete(made) = self.progress_of(source).await? else { return Ok(()) };
+        let Progress::Incomplete(imported) = self.progress_of(source).await? else { return Ok(()) };
         let wanted = without_ids(&source.spec.all_rules);
-        let present = without_ids(&made.spec.all_rules);
+        let present = without_ids(&imported.spec.all_rules);
         let change = v1::SecurityGroupChange {
             add_rules: wanted.iter().filter(|rule| !present.contains(rule)).cloned().collect(),
             remove_rules: present.iter().filter(|rule| !wanted.contains(rule)).cloned().collect(),
@@ -86,20 +84,20 @@ impl Import<'_> {
         };
 
         if change != v1::SecurityGroupChange::default() {
-            self.client.change_resource::<v1::SecurityGroup>(&made.id, None, &change).await?;
+            self.client.change_resource::<v1::SecurityGroup>(&imported.id, None, &change).await?;
         }
 
-        self.finish(source.into(), &made.id).await
+        self.finish(source.into(), &imported.id).await
     }
 
     async fn import_router(&self, source: &Resource<v1::Router>) -> Result<()> {
-        let all = self.source;
+        let export = self.source;
         let router = &source.spec;
         let is_connected =
             |subnet: &&Resource<v1::Subnet>| router.subnets.iter().any(|connected| connected.id == subnet.id);
         let is_whole = |network: &&v1::Reference| {
-            all.has_network(network)
-                && all
+            export.has_network(network)
+                && export
                     .subnets
                     .iter()
                     .filter(|subnet| subnet.spec.network.id == network.id)
@@ -108,12 +106,15 @@ impl Import<'_> {
 
         let networks = router.networks.iter().filter(is_whole).map(|network| network.name.clone()).collect();
         let request = v1::RouterCreate { networks, no_way_out: !router.way_out, ..Default::default() };
-        let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
+        let Some(imported) = self.begin(source, &request).await? else { return Ok(()) };
 
-        let subnets =
-            all.subnets.iter().filter(is_connected).filter(|subnet| all.has_network(&subnet.spec.network));
-        let missing =
-            subnets.filter(|subnet| !made.spec.subnets.iter().any(|there| there.name == subnet.name));
+        let subnets = export
+            .subnets
+            .iter()
+            .filter(is_connected)
+            .filter(|subnet| export.has_network(&subnet.spec.network));
+        let missing = subnets
+            .filter(|subnet| !imported.spec.subnets.iter().any(|connected| connected.name == subnet.name));
         let change = v1::RouterChange {
             connect_subnets: missing
                 .map(|subnet| v1::RouterInterface { subnet: subnet.name.clone(), port: None })
@@ -122,7 +123,7 @@ impl Import<'_> {
             ..Default::default()
         };
 
-        self.client.change_resource::<v1::Router>(&made.id, None, &change).await?;
-        self.finish(source.into(), &made.id).await
+        self.client.change_resource::<v1::Router>(&imported.id, None, &change).await?;
+        self.finish(source.into(), &imported.id).await
     }
 }

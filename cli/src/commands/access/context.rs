@@ -87,9 +87,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             if *ca {
                 let missing =
                     || CliError::not_found(format!("the context {name} has no certificate authority"));
-                return app.out.raw(
-                    crate::commands::city::theft::trusted(app, wanted).await?.ok_or_else(missing)?.as_bytes(),
-                );
+                let authority =
+                    crate::commands::city::theft::trusted(app, wanted).await?.ok_or_else(missing)?;
+                return app.out.raw(authority.as_bytes());
             }
 
             app.out.data(&view(&store, name, context), show)

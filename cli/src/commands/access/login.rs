@@ -84,9 +84,10 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     }
 
     let client = client(&context, wanted.as_deref())?.with_deadline(app.deadline());
-    let (user, token) = match args.browser {
-        true => through_console(&client, &context).await?,
-        false => with_password(args, app, &client, &context).await?,
+    let (user, token) = if args.browser {
+        through_console(&client, &context).await?
+    } else {
+        with_password(args, app, &client, &context).await?
     };
 
     let client = client.with_token(&token.token);
@@ -98,22 +99,18 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     // Skip these requests without a quorum, because each would wait in vain.
     if !status.as_ref().is_err_and(|error| error.code() == "no_quorum") {
         learn_nodes(&client, &mut context).await;
-        crate::commands::city::theft::warn_if_outdated(
-            app,
-            &client,
-            context.ca.as_deref().unwrap_or_default(),
-        )
-        .await;
+        let ca = context.ca.as_deref().unwrap_or_default();
+        crate::commands::city::theft::warn_if_outdated(app, &client, ca).await;
     }
 
     let city = match status {
         Ok(status) => status.city,
         Err(_) => "city".to_owned(),
     };
-    let name = match (app.global.context.clone(), is_other_city) {
-        (Some(name), _) => name,
-        (None, true) => city.clone(),
-        (None, false) => wanted.unwrap_or_else(|| city.clone()),
+    let name = match app.global.context.clone() {
+        Some(name) => name,
+        None if is_other_city => city.clone(),
+        None => wanted.unwrap_or_else(|| city.clone()),
     };
 
     // Remove the local socket from the context, so that later commands run as the logged-in user instead of
@@ -182,9 +179,9 @@ async fn through_console(client: &Client, context: &Context) -> Result<(String, 
 /// repeated.
 pub async fn log_out(app: &App) -> Result<()> {
     let mut store = app.store()?;
-    let found = store.find(app.global.context.as_deref())?;
+    let selected = store.find(app.global.context.as_deref())?;
     let (name, mut context) =
-        found.map(|(name, stored)| (name.to_owned(), stored.clone())).unwrap_or_default();
+        selected.map(|(name, stored)| (name.to_owned(), stored.clone())).unwrap_or_default();
 
     if crate::app::of_environment("SCP_TOKEN").is_some() {
         app.out.note(
@@ -198,13 +195,13 @@ pub async fn log_out(app: &App) -> Result<()> {
     };
 
     let client = client(&context, Some(&name))?.with_deadline(app.deadline()).with_token(&token);
-    match client.logout().await {
-        Err(error) if error.code() != "token_refused" => {
-            return Err(CliError::from(error)
-                .because("the token is still saved here, and may still be valid")
-                .remedy(format!("when the city answers, repeat: scpctl logout --context {name}")));
-        }
-        _ => {}
+    // A token that the city refuses has ended already.
+    if let Err(error) = client.logout().await
+        && error.code() != "token_refused"
+    {
+        return Err(CliError::from(error)
+            .because("the token is still saved here, and may still be valid")
+            .remedy(format!("when the city answers, repeat: scpctl logout --context {name}")));
     }
 
     context.token_expires_at = None;

@@ -85,7 +85,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 /// Fetches the CA certificate, waiting if necessary: in a city's first seconds, its servers have no
 /// certificate that OpenStack's clients could verify.
-async fn authority(app: &App) -> Result<Vec<u8>> {
+async fn fetch_authority(app: &App) -> Result<Vec<u8>> {
     let client = app.client().await?;
     for _ in 0..CERTIFICATE_WAIT_S {
         match client.router_authority().await {
@@ -101,13 +101,14 @@ async fn authority(app: &App) -> Result<Vec<u8>> {
 async fn configure(config: &Config, app: &App) -> Result<()> {
     let client = app.client().await?;
     let city = client.status().await?.city;
-    let node = node(app).await?;
-    let project = project(app).await?;
+    let node = choose_node(app).await?;
+    let project = choose_project(app).await?;
     let ca_file = match &config.ca_file {
         Some(file) => file.clone(),
         None => contexts::path()?.with_file_name(format!("{city}-ca.pem")),
     };
-    let cacert = save(&ca_file, &authority(app).await?)?;
+    let certificate = fetch_authority(app).await?;
+    let cacert = save(&ca_file, &certificate)?;
 
     let is_root = client.whoami().await?.user.is_none();
     let default_user = if is_root { Some("admin".to_owned()) } else { None };
@@ -142,7 +143,7 @@ async fn configure(config: &Config, app: &App) -> Result<()> {
 }
 
 /// The address of a node: from `--node`, or else from the saved context, or else the first node that the city lists.
-async fn node(app: &App) -> Result<String> {
+async fn choose_node(app: &App) -> Result<String> {
     let store = app.store()?;
     let of_context =
         store.find(app.global.context.as_deref())?.and_then(|(_, stored)| stored.nodes.first().cloned());
@@ -156,7 +157,7 @@ async fn node(app: &App) -> Result<String> {
 }
 
 /// The selected project, or else the only one, or else `default`.
-async fn project(app: &App) -> Result<String> {
+async fn choose_project(app: &App) -> Result<String> {
     if let Some(project) = app.project() {
         return Ok(project);
     }
@@ -174,7 +175,9 @@ async fn project(app: &App) -> Result<String> {
 fn save(path: &Path, certificate: &[u8]) -> Result<String> {
     let write = || {
         let path = std::path::absolute(path)?;
-        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        if let Some(parent) = path.parent() {
+            fs::create_dir_all(parent)?;
+        }
         fs::write(&path, certificate).map(|()| path.display().to_string())
     };
     write().map_err(|error| CliError::file(path, &error))

@@ -109,10 +109,10 @@ async fn make_api_token(name: &str, create: &Create, app: &App) -> Result<()> {
         lifetime_s: create.expires,
     };
 
-    let made = app.client().await?.create_api_token(&order).await?;
-    app.out.data(&made, |made| format!("{}\n", made.token))?;
+    let created = app.client().await?.create_api_token(&order).await?;
+    app.out.data(&created, |created| format!("{}\n", created.token))?;
 
-    let end = match made.expires_at {
+    let end = match created.expires_at {
         Some(end) => end.to_string(),
         None => "it is revoked".to_owned(),
     };
@@ -122,12 +122,12 @@ async fn make_api_token(name: &str, create: &Create, app: &App) -> Result<()> {
 
 async fn make_join_token(lifetime_s: Option<u64>, app: &App) -> Result<()> {
     let order = v1::JoinTokenCreate { id: Some(uuid::Uuid::now_v7().to_string()), lifetime_s };
-    let made = app.client().await?.create_join_token(&order).await?;
+    let created = app.client().await?.create_join_token(&order).await?;
     app.out.talk("On the new server, as root:");
-    app.out.data(&made, |made| format!("scpctl join {} {}\n", made.join_address, made.token))?;
-    app.out.talk(format!("Valid for one server, until {}. It is not shown again.", made.expires_at));
+    app.out.data(&created, |created| format!("scpctl join {} {}\n", created.join_address, created.token))?;
+    app.out.talk(format!("Valid for one server, until {}. It is not shown again.", created.expires_at));
 
-    if made.needs_approval {
+    if created.needs_approval {
         app.out.talk("The server will wait for an administrator's approval: scpctl node approval");
     }
 
@@ -139,27 +139,27 @@ async fn list(only_api: bool, filter: &label::Filter, app: &App) -> Result<()> {
     let api = app
         .all(filter.of(v1::ListQuery::default()), |query| client.list_api_tokens(query), |token| &token.name)
         .await;
-    let api = unless(Exit::NotFound, api)?;
+    let api = empty_on(Exit::NotFound, api)?;
     if only_api || filter.selector.is_some() {
-        return app.out.data(&api, |api| shown(api, &[]));
+        return app.out.data(&api, |api| show_tables(api, &[]));
     }
 
     // Only users who may add servers see join tokens.
     let join = collect(v1::ListQuery::default(), |query| client.list_join_tokens(query)).await;
-    let join = unless(Exit::Denied, join.map_err(CliError::from))?;
+    let join = empty_on(Exit::Denied, join.map_err(CliError::from))?;
     // The table lists both kinds of token, but the JSON output has only join tokens, as scripts that add servers expect.
-    app.out.data(&join, |join| shown(&api, join))
+    app.out.data(&join, |join| show_tables(&api, join))
 }
 
 /// Returns an empty list if the call failed with `exit`.
-fn unless<T>(exit: Exit, found: Result<Vec<T>>) -> Result<Vec<T>> {
-    match found {
+fn empty_on<T>(exit: Exit, listed: Result<Vec<T>>) -> Result<Vec<T>> {
+    match listed {
         Err(error) if error.exit == exit => Ok(Vec::new()),
         other => other,
     }
 }
 
-fn shown(api: &[v1::ApiToken], join: &[v1::JoinToken]) -> String {
+fn show_tables(api: &[v1::ApiToken], join: &[v1::JoinToken]) -> String {
     let time =
         |time: Option<v1::Time>, otherwise: &str| time.map_or(otherwise.to_owned(), |time| time.to_string());
     let api_rows = api.iter().map(|token| {
@@ -176,10 +176,12 @@ fn shown(api: &[v1::ApiToken], join: &[v1::JoinToken]) -> String {
 
     let api_table = table(["API TOKEN", "OWNER", "MAY", "CREATED", "EXPIRES", "LAST USED"], api_rows);
     let join_table = table(["JOIN TOKEN", "EXPIRES", "USED BY", "USED AT"], join_rows);
-    match (api.is_empty(), join.is_empty()) {
-        (false, false) => format!("{api_table}\n{join_table}"),
-        (true, false) => join_table,
-        (_, true) => api_table,
+    if join.is_empty() {
+        api_table
+    } else if api.is_empty() {
+        join_table
+    } else {
+        format!("{api_table}\n{join_table}")
     }
 }
 

@@ -48,22 +48,18 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Enable { secret_file, password_file, code } => {
             let user = own_name(app).await?;
-            let request = v1::TotpEnable {
-                password: terminal::password(
-                    &format!("Password of {user}"),
-                    password_file.as_deref(),
-                    app.out,
-                )?,
-                secret: match secret_file {
-                    Some(file) => terminal::password("Secret", Some(file), app.out)?,
-                    None => terminal::secret("Secret", "--secret-file FILE")?,
-                },
-                code: match code {
-                    Some(code) => code.clone(),
-                    None => typed_code()?,
-                },
+            let password =
+                terminal::password(&format!("Password of {user}"), password_file.as_deref(), app.out)?;
+            let secret = match secret_file {
+                Some(file) => terminal::password("Secret", Some(file), app.out)?,
+                None => terminal::secret("Secret", "--secret-file FILE")?,
+            };
+            let code = match code {
+                Some(code) => code.clone(),
+                None => typed_code()?,
             };
 
+            let request = v1::TotpEnable { password, secret, code };
             let codes = client.enable_totp(&user, &request).await?.recovery_codes;
             app.out.talk(format!("Logins of {user} need a code from now on."));
             if !codes.is_empty() {
@@ -90,8 +86,9 @@ pub fn typed_code() -> Result<String> {
 
 async fn own_name(app: &App) -> Result<String> {
     let me = app.client().await?.whoami().await?;
-    me.user.map(|_| me.name).ok_or_else(|| {
-        CliError::usage("root on a server has no login, and so no second factor")
-            .remedy("log in as the user (scpctl login), or reset a user's: scpctl user totp disable USER")
-    })
+    if me.user.is_none() {
+        return Err(CliError::usage("root on a server has no login, and so no second factor")
+            .remedy("log in as the user (scpctl login), or reset a user's: scpctl user totp disable USER"));
+    }
+    Ok(me.name)
 }

@@ -115,11 +115,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             resource::run::<BackupSchedule>(&delete, app).await
         }
         Command::Vault(command) => vault::run(command, app).await,
-        Command::City { file, passphrase_file } => of_city(file, passphrase_file.as_deref(), app).await,
+        Command::City { file, passphrase_file } => back_up_city(file, passphrase_file.as_deref(), app).await,
     }
 }
 
-async fn of_city(file: &Path, passphrase_file: Option<&Path>, app: &App) -> Result<()> {
+async fn back_up_city(file: &Path, passphrase_file: Option<&Path>, app: &App) -> Result<()> {
     let passphrase = new_passphrase(passphrase_file, app)?;
     let order = LocalBackup { passphrase, stale: app.global.stale };
     let backup = app.local()?.backup(&order).await?;
@@ -135,13 +135,13 @@ async fn of_city(file: &Path, passphrase_file: Option<&Path>, app: &App) -> Resu
     Ok(())
 }
 
-fn passphrase(file: Option<&Path>, app: &App) -> Result<String> {
+fn read_passphrase(file: Option<&Path>, app: &App) -> Result<String> {
     terminal::password("Passphrase of the backup", file, app.out)
         .map_err(|error| error.remedy("give it in a file: --passphrase-file FILE"))
 }
 
 fn new_passphrase(file: Option<&Path>, app: &App) -> Result<String> {
-    let passphrase = passphrase(file, app)?;
+    let passphrase = read_passphrase(file, app)?;
     v1::password_is_acceptable(&passphrase)
         .map_err(|why| CliError::usage(format!("the passphrase cannot be taken: it {why}")))?;
     if file.is_none() && terminal::password("The same again", None, app.out)? != passphrase {
@@ -154,6 +154,6 @@ fn new_passphrase(file: Option<&Path>, app: &App) -> Result<String> {
 pub fn read(path: &Path, passphrase_file: Option<&Path>, app: &App) -> Result<(Vec<u8>, Option<String>)> {
     let backup = files::bytes(path, BACKUP_BYTES_MAX)?;
     let is_encrypted = backup.starts_with(ENCRYPTED_BACKUP.as_bytes());
-    let passphrase = if is_encrypted { Some(passphrase(passphrase_file, app)?) } else { None };
+    let passphrase = if is_encrypted { Some(read_passphrase(passphrase_file, app)?) } else { None };
     Ok((backup, passphrase))
 }

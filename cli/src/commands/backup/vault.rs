@@ -140,9 +140,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let is_only_hosted = list.hosted.iter().any(|vault| vault.city == *city)
                 && list.vaults.iter().all(|vault| vault.partner != *city);
             let client = app.slow_client().await?;
-            let contents = match *hosted || is_only_hosted {
-                true => client.hosted_vault_contents(city, to.query()).await?,
-                false => client.vault_contents(city, to.query()).await?,
+            let contents = if *hosted || is_only_hosted {
+                client.hosted_vault_contents(city, to.query()).await?
+            } else {
+                client.vault_contents(city, to.query()).await?
             };
             app.out.data(&contents, show_contents)
         }
@@ -170,6 +171,7 @@ async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Resu
     let (length, chunks) = response.map_err(|_| stalled(silence))??;
     let mut chunks = std::pin::pin!(chunks);
 
+    // Keep the first bytes, which tell whether the export is that of a backup target.
     let mut header = Vec::<u8>::new();
     write_file(file, async |part| {
         let failed = |error: std::io::Error| CliError::file(file, &error);
@@ -184,11 +186,10 @@ async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Resu
     .await?;
 
     let is_target = header == EXPORT_HEADER.as_bytes();
-    let next = match is_target {
-        true => format!(
-            "Then, under a new treaty, give it access here: scpctl backup vault host {city} --quota SIZE"
-        ),
-        false => format!("Then, under a new treaty: scpctl backup vault restore CITY{to} --wait"),
+    let next = if is_target {
+        format!("Then, under a new treaty, give it access here: scpctl backup vault host {city} --quota SIZE")
+    } else {
+        format!("Then, under a new treaty: scpctl backup vault restore CITY{to} --wait")
     };
 
     app.out.talk(format!(
@@ -230,7 +231,7 @@ async fn finish(vault: Vault, work: Work, app: &App) -> Result<()> {
         }
     };
 
-    Err(CliError::failed(format!("the {noun} is incomplete: {}", result(last)))
+    Err(CliError::failed(format!("the {noun} is incomplete: {}", summarize(last)))
         .because(last.failures.join("; "))
         .remedy(format!("fix that, then: {again}")))
 }
@@ -243,7 +244,7 @@ pub(super) fn duration(seconds: u64) -> String {
     format!("{}{unit}", seconds / scale)
 }
 
-fn result(run: &VaultRun) -> String {
+fn summarize(run: &VaultRun) -> String {
     format!("{} succeeded, {} failed, {} transferred", run.objects, run.failed, bytes(run.bytes))
 }
 
@@ -256,12 +257,9 @@ fn show(vault: &Vault) -> String {
         ("complete", vault.complete_at.map_or_else(|| "never".into(), |at| at.to_string())),
     ];
 
-    rows.extend(
-        vault
-            .left_out
-            .iter()
-            .map(|left_out| ("left out", format!("{}: {}", left_out.project.name, left_out.why))),
-    );
+    for left_out in &vault.left_out {
+        rows.push(("left out", format!("{}: {}", left_out.project.name, left_out.why)));
+    }
 
     let runs = [
         ("backup", vault.backup_due, &vault.last_backup),
@@ -272,8 +270,10 @@ fn show(vault: &Vault) -> String {
         if is_due {
             rows.push((noun, "is running".to_owned()));
         }
-        rows.extend(last.iter().map(|run| (noun, format!("{}: {}", run.ended_at, result(run)))));
-        rows.extend(last.iter().flat_map(|run| &run.failures).map(|why| ("failed", why.clone())));
+        if let Some(run) = last {
+            rows.push((noun, format!("{}: {}", run.ended_at, summarize(run))));
+            rows.extend(run.failures.iter().map(|why| ("failed", why.clone())));
+        }
     }
 
     fields(rows)
@@ -295,12 +295,14 @@ fn show_all(list: &VaultList) -> String {
 
 fn show_contents(contents: &VaultContents) -> String {
     let rows = contents.backups.iter().map(|backup| {
+        let name = match &backup.name {
+            Some(name) => name.clone(),
+            None if backup.kind == "state" => String::new(),
+            None => backup.id.clone(),
+        };
         [
             backup.kind.clone(),
-            backup
-                .name
-                .clone()
-                .unwrap_or_else(|| if backup.kind == "state" { String::new() } else { backup.id.clone() }),
+            name,
             backup.project.as_ref().map(|project| project.name.clone()).unwrap_or_default(),
             backup.count.to_string(),
             backup.stored_at.to_string(),

@@ -84,15 +84,19 @@ pub struct Restore {
 
 impl Schedule {
     fn every(&self) -> BackupEvery {
-        match (self.hourly, self.weekly) {
-            (true, _) => BackupEvery::Hour,
-            (_, true) => BackupEvery::Week,
-            _ => BackupEvery::Day,
+        if self.hourly {
+            BackupEvery::Hour
+        } else if self.weekly {
+            BackupEvery::Week
+        } else {
+            BackupEvery::Day
         }
     }
 
+    /// The minute of `--at` within the hour, the day, or the week that starts on Monday.
     fn at_minute(&self) -> Option<u16> {
-        let minutes = (self.at?.0.0.saturating_sub(MONDAY_MS)) / MINUTE_MS;
+        let Time(at) = self.at?;
+        let minutes = at.0.saturating_sub(MONDAY_MS) / MINUTE_MS;
         u16::try_from(minutes % minutes_of(self.every())).ok()
     }
 }
@@ -128,13 +132,14 @@ impl Shown for BackupSchedule {
 
     fn columns(&self) -> [String; 3] {
         let missing = self.volumes.iter().filter(|volume| volume.overdue).count();
-        let state = match (missing, &self.running_on) {
-            (0, None) if self.volumes.iter().any(|volume| !volume.retired && volume.last.is_none()) => {
-                "first backup pending".to_owned()
-            }
-            (0, None) => "good".to_owned(),
-            (_, Some(node)) => format!("being made on {}", node.name),
-            (missing, None) => format!("{missing} of {} missing", self.volumes.len()),
+        let state = if let Some(node) = &self.running_on {
+            format!("being made on {}", node.name)
+        } else if missing > 0 {
+            format!("{missing} of {} missing", self.volumes.len())
+        } else if self.volumes.iter().any(|volume| !volume.retired && volume.last.is_none()) {
+            "first backup pending".to_owned()
+        } else {
+            "good".to_owned()
         };
         [rhythm(self), self.folder.clone(), state]
     }
@@ -144,7 +149,7 @@ impl Shown for BackupSchedule {
         let of =
             self.volume.as_ref().map_or("all volumes of the project".into(), |volume| volume.name.clone());
         let of = if self.all_disks { format!("{of} and the other disks of its VM") } else { of };
-        let volumes = self.volumes.iter().map(of_volume).collect::<Vec<_>>().join("\n");
+        let volumes = self.volumes.iter().map(describe_volume).collect::<Vec<_>>().join("\n");
         vec![
             ("saves", of),
             ("when", when),
@@ -156,7 +161,7 @@ impl Shown for BackupSchedule {
     }
 }
 
-fn of_volume(backups: &VolumeBackups) -> String {
+fn describe_volume(backups: &VolumeBackups) -> String {
     let last = match (backups.last, backups.size_bytes, backups.added_bytes) {
         (Some(last), Some(size), Some(added)) => {
             format!("saved {last}, {} ({} new)", bytes(size), bytes(added))
@@ -170,13 +175,21 @@ fn of_volume(backups: &VolumeBackups) -> String {
     format!("{}: {last}{checked}{failure}", backups.volume.name)
 }
 
+/// The ids of what a schedule saves. Without a volume, it saves the whole project.
+struct Scope {
+    volume: Option<String>,
+    project: Option<String>,
+}
+
 /// Resolves a name to a volume, or else to a project.
-async fn find(what: &str, app: &App) -> Result<(Option<String>, Option<String>)> {
+async fn find_scope(what: &str, app: &App) -> Result<Scope> {
     let client = app.client().await?;
     let volume = client.get_resource::<Volume>(what, app.within(what).as_deref()).await;
     match (volume, client.get_project(what).await) {
-        (Ok(volume), Err(_)) => Ok((Some(volume.id), volume.project.map(|project| project.id))),
-        (Err(_), Ok(project)) => Ok((None, Some(project.id))),
+        (Ok(volume), Err(_)) => {
+            Ok(Scope { volume: Some(volume.id), project: volume.project.map(|project| project.id) })
+        }
+        (Err(_), Ok(project)) => Ok(Scope { volume: None, project: Some(project.id) }),
         (Ok(volume), Ok(project)) => {
             let both = format!("a volume and a project are called {what}; say which by its id");
             Err(CliError::usage(both)
@@ -190,19 +203,20 @@ async fn find(what: &str, app: &App) -> Result<(Option<String>, Option<String>)>
 
 pub(super) async fn schedule(order: &Schedule, app: &App) -> Result<()> {
     let client = app.client().await?;
-    let (volume, project) = find(&order.what, app).await?;
+    let Scope { volume, project } = find_scope(&order.what, app).await?;
     let known = schedules(app, true).await?;
     let is_known = known.iter().any(|known| known.spec.folder == order.to);
-    let passphrase = match is_known && order.passphrase_file.is_none() {
-        true => None,
-        false => Some(new_passphrase(order.passphrase_file.as_deref(), app)?),
+    let passphrase = if is_known && order.passphrase_file.is_none() {
+        None
+    } else {
+        Some(new_passphrase(order.passphrase_file.as_deref(), app)?)
     };
 
     let has_passphrase = passphrase.is_some();
-    let last = order.what.rsplit('/').next().unwrap_or(&order.what);
+    let unqualified = order.what.rsplit('/').next().unwrap_or(&order.what);
     let create = BackupScheduleCreate {
         id: Some(uuid::Uuid::now_v7().to_string()),
-        name: order.name.clone().unwrap_or_else(|| last.to_owned()),
+        name: order.name.clone().unwrap_or_else(|| unqualified.to_owned()),
         project,
         all_disks: order.all_disks && volume.is_some(),
         volume,
@@ -213,19 +227,19 @@ pub(super) async fn schedule(order: &Schedule, app: &App) -> Result<()> {
         passphrase,
     };
 
-    let made = app.slow_client().await?.create_resource::<BackupSchedule>(&create).await?;
-    app.out.talk(format!("The first backups are made now. See them: scpctl backup list {}", made.name));
+    let created = app.slow_client().await?.create_resource::<BackupSchedule>(&create).await?;
+    app.out.talk(format!("The first backups are made now. See them: scpctl backup list {}", created.name));
 
     if let Some(at) = order.at {
-        app.out.talk(format!("--at means {}, so it runs {}.", moment::shown(at), rhythm(&made.spec)));
+        app.out.talk(format!("--at means {}, so it runs {}.", moment::shown(at), rhythm(&created.spec)));
     }
     if has_passphrase {
         let keep = "Keep the passphrase outside the server room: it opens the backups when the city is lost.";
         app.out.talk(keep);
     }
 
-    let made = if app.global.wait { wait::backups(app, client, &made).await? } else { made };
-    app.out.data(&made, resource::show)
+    let created = if app.global.wait { wait::backups(app, client, &created).await? } else { created };
+    app.out.data(&created, resource::show)
 }
 
 async fn schedules(app: &App, all_projects: bool) -> Result<Vec<Resource<BackupSchedule>>> {
@@ -248,7 +262,7 @@ enum Named {
 
 async fn backups_named(name: &str, app: &App, named: Named) -> Result<Vec<(String, Backup)>> {
     let client = app.client().await?;
-    let mut found = Vec::new();
+    let mut backups = Vec::new();
     let mut failure = None;
     for schedule in schedules(app, false).await? {
         match client.backups(&schedule.id).await {
@@ -266,45 +280,48 @@ async fn backups_named(name: &str, app: &App, named: Named) -> Result<Vec<(Strin
                     }
                     Named::Schedule => is_schedule,
                 };
-                found.extend(list.items.into_iter().filter(own).map(|backup| (schedule.id.clone(), backup)));
+                backups
+                    .extend(list.items.into_iter().filter(own).map(|backup| (schedule.id.clone(), backup)));
             }
             Err(error) => failure = Some(error),
         }
     }
 
     // Remove duplicates, because schedules that share a folder list each other's backups.
-    found.sort_by(|(_, a), (_, b)| b.at.cmp(&a.at).then_with(|| a.id.cmp(&b.id)));
-    found.dedup_by(|(_, a), (_, b)| a.id == b.id);
+    backups.sort_by(|(_, a), (_, b)| b.at.cmp(&a.at).then_with(|| a.id.cmp(&b.id)));
+    backups.dedup_by(|(_, a), (_, b)| a.id == b.id);
 
-    match failure {
-        Some(failure) if found.is_empty() => Err(failure.into()),
-        _ => Ok(found),
+    if let Some(failure) = failure
+        && backups.is_empty()
+    {
+        return Err(failure.into());
     }
+    Ok(backups)
 }
 
 /// Lists the backups of one volume, or of one schedule.
 pub(super) async fn list(volume: &str, app: &App) -> Result<Vec<Backup>> {
-    let mut found = backups_of(volume, app).await?;
-    if found.is_empty() {
-        found = backups_named(volume, app, Named::Schedule).await?;
+    let mut backups = backups_of(volume, app).await?;
+    if backups.is_empty() {
+        backups = backups_named(volume, app, Named::Schedule).await?;
     }
-    Ok(found.into_iter().map(|(_, backup)| backup).collect())
+    Ok(backups.into_iter().map(|(_, backup)| backup).collect())
 }
 
-pub(super) fn rows(found: &[Backup]) -> String {
+pub(super) fn rows(backups: &[Backup]) -> String {
     table(
         ["AT", "VOLUME", "SIZE", "ID", "CONSISTENCY", "ALL DISKS"],
-        found.iter().map(|backup| {
+        backups.iter().map(|backup| {
             let consistency = backup.set.as_ref().map_or(SnapshotConsistency::Crash, |set| set.consistency);
             let consistency = snapshot::consistency(consistency).into();
-            let all = resource::yes_no(has_all_disks(backup));
+            let all_disks = resource::yes_no(has_all_disks(backup));
             [
                 backup.at.to_string(),
                 backup.volume.name.clone(),
                 bytes(backup.size_bytes),
                 backup.id[..12].to_owned(),
                 consistency,
-                all,
+                all_disks,
             ]
         }),
     )
@@ -323,11 +340,11 @@ pub(super) async fn run(name: &str, app: &App) -> Result<()> {
 }
 
 pub(super) async fn restore(order: &Restore, app: &App) -> Result<()> {
-    let mut all = backups_of(&order.volume, app).await?;
-    all.retain(|(_, backup)| !order.all_disks || has_all_disks(backup));
+    let mut backups = backups_of(&order.volume, app).await?;
+    backups.retain(|(_, backup)| !order.all_disks || has_all_disks(backup));
 
-    let found = all.iter().find(|(_, backup)| order.to.is_none_or(|to| backup.at <= to));
-    let Some((schedule, backup)) = found else {
+    let newest = backups.iter().find(|(_, backup)| order.to.is_none_or(|to| backup.at <= to));
+    let Some((schedule, backup)) = newest else {
         let before = order.to.map(|to| format!(" from before {}", moment::shown(to))).unwrap_or_default();
         let with = if order.all_disks { " with all disks of its VM" } else { "" };
         let what = format!("there is no such backup of {}{with}{before}", order.volume);
@@ -367,8 +384,8 @@ async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore,
         Err(error) => return Err(error.into()),
     }
 
-    let all = client.backups(schedule).await?.items;
-    for disk in all.iter().filter(|other| (other.at, &other.set) == (backup.at, &backup.set)) {
+    let backups = client.backups(schedule).await?.items;
+    for disk in backups.iter().filter(|other| (other.at, &other.set) == (backup.at, &backup.set)) {
         restore_one(schedule, disk, format!("{name}-{}", disk.volume.name), order, app).await?;
     }
 
@@ -376,11 +393,11 @@ async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore,
 }
 
 /// Restores a backup, and returns the ID of the new volume.
-async fn fill(schedule: &str, backup: &Backup, name: &str, app: &App) -> Result<String> {
+async fn restore_as_volume(schedule: &str, backup: &Backup, name: &str, app: &App) -> Result<String> {
     let request = BackupScheduleRestore { backup: backup.id.clone(), name: name.to_owned() };
     let started = app.client().await?.restore_scheduled_backup(schedule, &request).await?;
-    let made: Reference = workflow::result(follow_through_outages(started, app).await?.report.result)?;
-    Ok(made.id)
+    let created: Reference = workflow::result(follow_through_outages(started, app).await?.report.result)?;
+    Ok(created.id)
 }
 
 async fn restore_one(
@@ -395,12 +412,13 @@ async fn restore_one(
     app.out.talk(format!("{name} will have what was in {old} at {}.", moment::shown(backup.at)));
 
     if order.volumes || !backup.boots {
-        let id = fill(schedule, backup, &name, app).await?;
-        let made = match app.global.wait {
-            true => wait::volume(app, client, &id).await?,
-            false => client.get_resource::<Volume>(&id, None).await?,
+        let id = restore_as_volume(schedule, backup, &name, app).await?;
+        let created = if app.global.wait {
+            wait::volume(app, client, &id).await?
+        } else {
+            client.get_resource::<Volume>(&id, None).await?
         };
-        return app.out.data(&made, resource::show);
+        return app.out.data(&created, resource::show);
     }
 
     let about = ImageUpload {
@@ -411,14 +429,14 @@ async fn restore_one(
         ..ImageUpload::default()
     };
 
-    let made = follow(app, async |client| client.pull_image(Client::new_image_id(), &about).await).await?;
-    let made = if app.global.wait { wait::replicated(app, client, &made.id).await? } else { made };
-    if !made.in_replicas {
+    let created = follow(app, async |client| client.pull_image(Client::new_image_id(), &about).await).await?;
+    let created = if app.global.wait { wait::replicated(app, client, &created.id).await? } else { created };
+    if !created.in_replicas {
         app.out.talk(format!("The restored data is in image {name}."));
     }
     app.out.talk(format!(
         "A VM from it: scpctl vm create NAME --image {name}\n\
              Or back into {old}, while its VM is stopped: scpctl volume revert {old} {name}"
     ));
-    app.out.data(&made, image::show)
+    app.out.data(&created, image::show)
 }

@@ -73,7 +73,7 @@ pub fn read_code(file: Option<&Path>, app: &App) -> Result<RecoveryCode> {
         .map_err(|why| CliError::usage(why).remedy("compare it with what you wrote down"))
 }
 
-fn id(key: &str) -> &str {
+fn code_id(key: &str) -> &str {
     key.get(..ID_DIGITS).unwrap_or(key)
 }
 
@@ -136,7 +136,7 @@ async fn set_code(app: &App, replaces: Option<String>) -> Result<()> {
     let code = RecoveryCode::generate();
     let key = key_text(code.public_key());
     let shown = serde_json::json!({ "recovery_code": code.reveal(), "recovery_key": key });
-    app.out.data(&shown, |_| fields([("recovery code", code.reveal()), ("id", id(&key).to_owned())]))?;
+    app.out.data(&shown, |_| fields([("recovery code", code.reveal()), ("id", code_id(&key).to_owned())]))?;
 
     let set = put_in_force(app, app.client().await?, &code, replaces).await;
     let pending =
@@ -197,13 +197,13 @@ async fn check_code(app: &App, code: &RecoveryCode) -> Result<()> {
     let current = app.client().await?.get_encryption().await?;
     let key = key_text(code.public_key());
     if current.recovery_key.as_ref() != Some(&key) {
-        let what = format!("the recovery code {} is not the one in force", id(&key));
+        let what = format!("the recovery code {} is not the one in force", code_id(&key));
         return Err(CliError::new(Exit::Refused, "wrong_code", what).remedy(
             "if that one is lost, replace it while the city is unlocked: scpctl encryption replace-code",
         ));
     }
 
-    app.out.talk(format!("This is the city's recovery code, {}.", id(&key)));
+    app.out.talk(format!("This is the city's recovery code, {}.", code_id(&key)));
     Ok(())
 }
 
@@ -214,7 +214,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::ReplaceKeys(args) => super::theft::replace_keys(args, app).await,
         Command::Exposure => super::theft::exposure(app).await,
         Command::CheckCode(code) => {
-            check_code(app, &read_code(code.recovery_code_file.as_deref(), app)?).await
+            let code = read_code(code.recovery_code_file.as_deref(), app)?;
+            check_code(app, &code).await
         }
         Command::ReplaceCode { yes } => {
             let current = app.client().await?.get_encryption().await?;
@@ -280,9 +281,9 @@ fn show(encryption: &v1::Encryption) -> String {
     let pending = encryption
         .pending_recovery_key
         .as_ref()
-        .map(|key| format!("; {} replaces it when enough servers are up", id(key)));
+        .map(|key| format!("; {} replaces it when enough servers are up", code_id(key)));
     let mut rows = vec![
-        ("recovery code", format!("{}{}", id(key), pending.unwrap_or_default())),
+        ("recovery code", format!("{}{}", code_id(key), pending.unwrap_or_default())),
         ("dealings", encryption.generation.to_string()),
         ("volumes and shares", counts(encryption.volumes, "scpctl volume encrypt NAME")),
         ("databases", counts(encryption.databases, "scpctl db encrypt NAME")),
@@ -292,6 +293,7 @@ fn show(encryption: &v1::Encryption) -> String {
     if encryption.volumes_on_private_images > 0 {
         let count = encryption.volumes_on_private_images;
         let why = "began as a private image, snapshot or backup; only what was written since is encrypted";
+        // The row follows that of the volumes, to which it refers.
         rows.insert(3, ("partly encrypted", format!("{count} of those volumes {why}")));
     }
 
@@ -309,9 +311,11 @@ fn show(encryption: &v1::Encryption) -> String {
     servers.sort_by_key(|server| &server.node.name);
 
     let servers = servers.into_iter().map(|server| {
-        let state = server
-            .unlocked
-            .map_or("does not answer", |is_unlocked| if is_unlocked { "unlocked" } else { "LOCKED" });
+        let state = match server.unlocked {
+            Some(true) => "unlocked",
+            Some(false) => "LOCKED",
+            None => "does not answer",
+        };
         let given = if server.holds_share { "yes" } else { "no" };
         [server.node.name.clone(), server.share_fault.as_deref().unwrap_or(given).into(), state.into()]
     });

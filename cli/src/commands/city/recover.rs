@@ -25,33 +25,38 @@ pub struct Args {
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
     let local = app.local()?;
-    let left = local.recovery().await?;
-    app.out.data(&left, rows)?;
+    let remaining = local.recovery().await?;
+    app.out.data(&remaining, rows)?;
 
-    if left.can_agree {
-        let what = format!("{} has a quorum: there is nothing to recover", left.city);
+    if remaining.can_agree {
+        let what = format!("{} has a quorum: there is nothing to recover", remaining.city);
         let next = "remove a server that is lost for good: scpctl node remove NODE --force";
         return Err(CliError::new(Exit::Refused, "not_recovered", what).remedy(next));
     }
 
-    let lost: Vec<&LocalRemaining> = left.nodes.iter().filter(|node| node.last_entry.is_none()).collect();
+    let lost: Vec<&LocalRemaining> =
+        remaining.nodes.iter().filter(|node| node.last_entry.is_none()).collect();
     let names: Vec<&str> = lost.iter().map(|node| node.node_name.as_str()).collect();
     app.out.talk(format!(
         "{} has no quorum. It continues with this server's state, and permanently without {}.\n\
          If one of them can be brought back, do that instead. If one comes back later, it must not start with the disk it has.",
-        left.city,
+        remaining.city,
         names.join(", ")
     ));
 
-    if !left.lost_data.is_empty() {
+    if !remaining.lost_data.is_empty() {
         app.out.talk(format!(
             "LOST with them: {}. A server stays a member until what it alone had is deleted.",
-            left.lost_data.join(", ")
+            remaining.lost_data.join(", ")
         ));
     }
 
-    terminal::confirm_by_name("Type the name of the city to continue", &left.city, args.confirm.as_deref())?;
-    let spinner = app.spinner(format!("{} is recovered", left.city));
+    terminal::confirm_by_name(
+        "Type the name of the city to continue",
+        &remaining.city,
+        args.confirm.as_deref(),
+    )?;
+    let spinner = app.spinner(format!("{} is recovered", remaining.city));
     let recovered = local.recover().await;
     spinner.finish_and_clear();
 
@@ -98,7 +103,7 @@ fn advice_on_keys(encryption: &scp_client::v1::Encryption) -> Option<&'static st
     }
 }
 
-fn rows(left: &LocalRecovery) -> String {
+fn rows(remaining: &LocalRecovery) -> String {
     let row = |node: &LocalRemaining| {
         let here = if node.is_here { " (this server)" } else { "" };
         let has = node
@@ -106,5 +111,5 @@ fn rows(left: &LocalRecovery) -> String {
             .map_or("does not answer".into(), |(term, index)| format!("{index} of term {term}"));
         [format!("{}{here}", node.node_name), if node.is_voter { "yes" } else { "no" }.into(), has]
     };
-    table(["NODE", "VOTES", "LAST CHANGE"], left.nodes.iter().map(row))
+    table(["NODE", "VOTES", "LAST CHANGE"], remaining.nodes.iter().map(row))
 }

@@ -68,7 +68,10 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let mut joined = match joined {
         Ok(joined) => joined,
         // If the server is already in a city, report that instead of the join error.
-        Err(error) => return init::not_in_a_city(&status).and(Err(error)),
+        Err(error) => {
+            init::not_in_a_city(&status)?;
+            return Err(error);
+        }
     };
 
     if joined.node_name.is_empty() {
@@ -91,7 +94,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         },
     );
 
-    caught_up(app, &joined).await?;
+    wait_until_caught_up(app, &joined).await?;
     disks.add(app, &joined.node_name).await?;
     app.out.data(&joined, show)?;
     status::say(app).await;
@@ -102,25 +105,25 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 /// Converts the argument to a mesh address. If it is the URL of a node's web console, only the host is used,
 /// because the mesh has another port.
 pub fn mesh_address(text: &str) -> String {
-    let found = address::read(text);
-    let port = if found.is_link { None } else { found.port };
-    Address { port, ..found }.with_port(MESH_PORT)
+    let parsed = address::read(text);
+    let port = if parsed.is_link { None } else { parsed.port };
+    Address { port, ..parsed }.with_port(MESH_PORT)
 }
 
 /// Waits until this node answers a linearizable read (it has every write acknowledged before) and the city
 /// counts it as up.
-async fn caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
+async fn wait_until_caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
     let client = Client::unix(app.socket())?.with_deadline(ANSWER_TIMEOUT);
     let spinner = app.spinner(format!("{} catches up with {}", joined.node_name, joined.city));
 
     let started_at = Instant::now();
     let deadline = started_at + Duration::from_secs(app.global.timeout);
-    let mut last = None;
+    let mut last_error: Option<CliError> = None;
     loop {
         match client.get_node(&joined.node).await {
             Ok(node) if node.phase != v1::NodePhase::Down => {
-                let known = node.role != v1::NodeRole::Subscriber;
-                if known || started_at.elapsed() >= ROLE_TIMEOUT {
+                let is_raft_member = node.role != v1::NodeRole::Subscriber;
+                if is_raft_member || started_at.elapsed() >= ROLE_TIMEOUT {
                     spinner.finish_and_clear();
                     app.out.detail(format!("{} is a {}", node.name, node::role(node.role)));
                     return Ok(());
@@ -136,7 +139,7 @@ async fn caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
                     "scpctl and scpd are of different releases: install the same, then see scpctl node list",
                 ));
             }
-            Err(error) => last = Some(CliError::from(error)),
+            Err(error) => last_error = Some(CliError::from(error)),
         }
 
         if Instant::now() >= deadline {
@@ -146,7 +149,9 @@ async fn caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
                 "timeout",
                 format!("{} has joined {} and is still catching up", joined.node_name, joined.city),
             );
-            error.why.extend(last.map(|last| last.what));
+            if let Some(last_error) = last_error {
+                error.why.push(last_error.what);
+            }
             return Err(error.remedy("it continues in the background; see its progress: scpctl node list"));
         }
 

@@ -80,7 +80,7 @@ pub struct Args {
 }
 
 impl Args {
-    fn has_no_target_options(&self) -> Result<()> {
+    fn refuse_target_options(&self) -> Result<()> {
         if self.to.or(self.as_of).is_none() && !self.rehearsal && self.login == TargetLogin::default() {
             return Ok(());
         }
@@ -160,10 +160,10 @@ impl Server {
 /// Parses the server's own address. A name is not accepted, because each other server would resolve it
 /// separately.
 fn own_address(text: &str) -> std::result::Result<IpAddr, String> {
-    let found = address::read(text);
-    let text = found.server.trim_matches(['[', ']']);
+    let parsed = address::read(text);
+    let text = parsed.server.trim_matches(['[', ']']);
     match text.parse::<IpAddr>() {
-        Ok(address) if found.port.is_none() => Ok(address),
+        Ok(address) if parsed.port.is_none() => Ok(address),
         _ => Err(
             "this server's own IP address is needed, without a port, for example 10.0.0.1 (ip address shows it)".into(),
         ),
@@ -182,7 +182,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         };
     }
 
-    args.has_no_target_options()?;
+    args.refuse_target_options()?;
     let given = args.admin_password_file.as_deref();
     let admin_password =
         given.map(|file| terminal::password("Password of admin", Some(file), app.out)).transpose()?;
@@ -198,19 +198,19 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     };
 
     let spinner = app.spinner(format!("{} begins", order.city));
-    let made = local.init(&order).await;
+    let created = local.init(&order).await;
     spinner.finish_and_clear();
-    let made = made?;
+    let created = created?;
 
     // Print before anything else can fail: the password and the token are never shown again.
     let code = RecoveryCode::generate();
-    app.out.data(&WithCode { answer: &made, recovery_code: Some(code.reveal()) }, |shown| {
-        show(&made, shown.recovery_code.as_deref())
+    app.out.data(&WithCode { answer: &created, recovery_code: Some(code.reveal()) }, |shown| {
+        show(&created, shown.recovery_code.as_deref())
     })?;
-    remember(app, &made, admin_password.or(made.admin_password.clone())).await;
+    remember(app, &created, admin_password.or(created.admin_password.clone())).await;
 
-    if made.admin_password.is_some() {
-        app.out.talk(format!("The password of {} is shown this once.", made.admin_user));
+    if created.admin_password.is_some() {
+        app.out.talk(format!("The password of {} is shown this once.", created.admin_user));
     }
     encryption::enable_here(app, &code).await;
 
@@ -218,13 +218,13 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         app.out.talk(warning);
     }
     app.out.talk("The join command is for the next server, as root; for further ones: scpctl token create");
-    disks.add(app, &made.node_name).await?;
+    disks.add(app, &created.node_name).await?;
     status::say(app).await;
     Ok(())
 }
 
 async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
-    args.has_no_target_options()?;
+    args.refuse_target_options()?;
     let local = args.server.local_client(app).await?;
     let disks = args.server.disks.confirm(&local).await?;
     let (backup, passphrase) = backup::read(file, args.passphrase_file.as_deref(), app)?;
@@ -261,13 +261,10 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
 
     if !lost.is_empty() {
         let rows = lost.iter().map(|lost| [lost.kind.clone(), lost.name.clone(), lost.project.clone()]);
-        let remedy = match backup.starts_with(VAULT_BACKUP.as_bytes()) {
-            true => {
-                "Sign a new treaty with the partner city, and restore their data: scpctl backup vault restore CITY --wait"
-            }
-            false => {
-                "See their backups: scpctl backup list. To restore all of them from a backup target: scpctl restore city"
-            }
+        let remedy = if backup.starts_with(VAULT_BACKUP.as_bytes()) {
+            "Sign a new treaty with the partner city, and restore their data: scpctl backup vault restore CITY --wait"
+        } else {
+            "See their backups: scpctl backup list. To restore all of them from a backup target: scpctl restore city"
         };
 
         app.out.talk(format!(
@@ -280,8 +277,8 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     disks.add(app, &city.node_name).await
 }
 
-pub fn join_command(made: &LocalInitialised) -> String {
-    format!("scpctl join {} {}", made.join_address, made.join_token)
+pub fn join_command(created: &LocalInitialised) -> String {
+    format!("scpctl join {} {}", created.join_address, created.join_token)
 }
 
 /// Fails if the server is already in a city, since it can be in only one.
@@ -297,20 +294,20 @@ pub fn not_in_a_city(status: &LocalStatus) -> Result<()> {
 }
 
 /// Saves a context for the root user on this server, with the local socket and an access token for commands that use `--node`.
-async fn remember(app: &App, made: &LocalInitialised, password: Option<String>) {
+async fn remember(app: &App, created: &LocalInitialised, password: Option<String>) {
     let mut context = Context {
-        nodes: vec![made.api_address.clone()],
+        nodes: vec![created.api_address.clone()],
         socket: Some(app.socket()),
-        user: Some(made.admin_user.clone()),
+        user: Some(created.admin_user.clone()),
         project: Some("default".into()),
-        ca: Some(made.ca_certificate.clone()),
+        ca: Some(created.ca_certificate.clone()),
         ..Context::default()
     };
 
     if let Some(password) = password {
-        let request = v1::TokenRequest { user: made.admin_user.clone(), password, lifetime_s: None };
+        let request = v1::TokenRequest { user: created.admin_user.clone(), password, lifetime_s: None };
         let login = async {
-            let client = Client::https([made.api_address.clone()], &made.ca_certificate)?;
+            let client = Client::https([created.api_address.clone()], &created.ca_certificate)?;
             client.with_deadline(LOGIN_DEADLINE).login(&request).await
         };
 
@@ -324,22 +321,24 @@ async fn remember(app: &App, made: &LocalInitialised, password: Option<String>) 
         }
     }
 
-    app.remember(&made.city, context);
+    app.remember(&created.city, context);
 }
 
-fn show(made: &LocalInitialised, recovery_code: Option<&str>) -> String {
+fn show(created: &LocalInitialised, recovery_code: Option<&str>) -> String {
     let mut rows = vec![
-        ("city", made.city.clone()),
-        ("node", format!("{} ({})", made.node_name, made.node)),
-        ("console", format!("https://{}/", made.api_address)),
-        ("user", made.admin_user.clone()),
+        ("city", created.city.clone()),
+        ("node", format!("{} ({})", created.node_name, created.node)),
+        ("console", format!("https://{}/", created.api_address)),
+        ("user", created.admin_user.clone()),
     ];
 
-    if let Some(password) = &made.admin_password {
+    if let Some(password) = &created.admin_password {
         rows.push(("password", password.clone()));
     }
-    rows.extend(recovery_code.map(|code| ("recovery code", code.to_owned())));
-    rows.push(("join", join_command(made)));
+    if let Some(code) = recovery_code {
+        rows.push(("recovery code", code.to_owned()));
+    }
+    rows.push(("join", join_command(created)));
     fields(rows)
 }
 

@@ -56,7 +56,11 @@ impl Source {
             return Ok(Some(Self::Url(text.into_owned())));
         }
 
-        if files::is_stdin(path) { Ok(None) } else { path.metadata().map(|_| None).map_err(failed) }
+        // What remains is a pipe, or a path that does not exist.
+        if !files::is_stdin(path) {
+            path.metadata().map_err(failed)?;
+        }
+        Ok(None)
     }
 }
 
@@ -134,7 +138,9 @@ fn explain(rebuilt: &LocalRebuilt, args: &Args, app: &App) {
          Users log in with their passwords, once they trust the new CA: scpctl context show --ca",
         begun.backup_of
     ));
-    warnings.iter().for_each(|warning| app.out.note(&format!("warning: {warning}")));
+    for warning in warnings {
+        app.out.note(&format!("warning: {warning}"));
+    }
 
     if args.rehearsal {
         app.out.talk(

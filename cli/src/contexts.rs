@@ -70,18 +70,18 @@ pub struct Store {
 
 /// `SCP_CONFIG`, or `config.toml` in `scp/` of the user's configuration directory.
 pub fn path() -> Result<PathBuf> {
-    let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    if let Some(path) = set("SCP_CONFIG") {
+    let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    if let Some(path) = variable("SCP_CONFIG") {
         return Ok(path);
     }
 
-    let base =
-        set("XDG_CONFIG_HOME").or_else(|| set("HOME").map(|home| home.join(".config"))).ok_or_else(|| {
-            CliError::usage(
-                "neither SCP_CONFIG, XDG_CONFIG_HOME nor HOME is set, so there is no place for contexts",
-            )
-            .remedy("name a file: SCP_CONFIG=/root/.config/scp/config.toml scpctl …")
-        })?;
+    let base = variable("XDG_CONFIG_HOME").or_else(|| variable("HOME").map(|home| home.join(".config")));
+    let Some(base) = base else {
+        return Err(CliError::usage(
+            "neither SCP_CONFIG, XDG_CONFIG_HOME nor HOME is set, so there is no place for contexts",
+        )
+        .remedy("name a file: SCP_CONFIG=/root/.config/scp/config.toml scpctl …"));
+    };
     Ok(base.join("scp/config.toml"))
 }
 
@@ -183,30 +183,31 @@ fn parse(path: &Path, text: &str) -> Result<Contexts> {
 
 /// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the directory.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> std::io::Result<()> {
-    let directory = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = crate::files::folder_of(path);
     if !directory.exists() {
         std::fs::create_dir_all(directory)?;
         std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o700))?;
     }
 
-    let beside = directory.join(format!(
+    let temporary = directory.join(format!(
         ".{}.{}",
         path.file_name().unwrap_or_default().to_string_lossy(),
         uuid::Uuid::new_v4().simple()
     ));
 
     let write = || {
-        let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
+        let mut file =
+            std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
         // Set the mode again, because the umask may have removed permission bits.
         file.set_permissions(std::fs::Permissions::from_mode(mode))?;
         file.write_all(content)?;
         file.sync_all()?;
-        std::fs::rename(&beside, path)?;
+        std::fs::rename(&temporary, path)?;
         std::fs::File::open(directory)?.sync_all()
     };
 
     write().inspect_err(|_| {
-        let _ = std::fs::remove_file(&beside);
+        let _ = std::fs::remove_file(&temporary);
     })
 }
 

@@ -52,6 +52,13 @@ pub struct Daemon {
     pub no_start: bool,
 }
 
+/// An option of `scpd`, with the value that the user asked for and the value that it runs with.
+struct Setting {
+    option: &'static str,
+    asked: Option<String>,
+    actual: Option<String>,
+}
+
 impl Daemon {
     /// Returns a client of the running `scpd`, and starts it if necessary.
     pub async fn ensure(&self, out: Out) -> Result<Local> {
@@ -77,7 +84,7 @@ impl Daemon {
             start_unit()?;
             self.wait(&local, None).await?;
         } else {
-            let program = find()?;
+            let program = find_program()?;
             let log = self.data_dir.as_deref().unwrap_or(Path::new(DATA_DIR)).join("scpd.log");
             out.talk(format!(
                 "scpd is not running: starting {}, log in {}",
@@ -103,38 +110,30 @@ impl Daemon {
     pub fn is_followed_by(&self, running: &LocalStatus) -> Result<()> {
         let listens = running.api_address.parse::<SocketAddr>().map(|address| address.ip()).ok();
         let text = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
-        let listen =
-            (self.listen.map(|address| address.to_string()), listens.map(|address| address.to_string()));
-        let options = [
-            ("--listen", listen),
-            ("--data-dir", (text(&self.data_dir), running.data_dir.clone())),
-            ("--config", (text(&self.config), running.config.clone())),
+        let settings = [
+            Setting {
+                option: "--listen",
+                asked: self.listen.map(|address| address.to_string()),
+                actual: listens.map(|address| address.to_string()),
+            },
+            Setting { option: "--data-dir", asked: text(&self.data_dir), actual: running.data_dir.clone() },
+            Setting { option: "--config", asked: text(&self.config), actual: running.config.clone() },
         ];
 
-        let differs =
-            |asked: &Option<String>, is: &Option<String>| asked.is_some() && is.is_some() && asked != is;
-        let Some((option, (Some(asked), Some(is)))) =
-            options.iter().find(|(_, (asked, is))| differs(asked, is))
-        else {
-            return Ok(());
-        };
+        for Setting { option, asked, actual } in &settings {
+            if let Some(asked) = asked
+                && let Some(actual) = actual
+                && asked != actual
+            {
+                let what = format!("scpd runs already, and not with {option} {asked}");
+                let actual = if actual.is_empty() { "none" } else { actual };
+                return Err(CliError::new(Exit::Refused, "already_running", what)
+                    .because(format!("it runs with {actual}"))
+                    .remedy(restart_advice(&settings)));
+            }
+        }
 
-        let wanted: Vec<(&str, &str)> =
-            options.iter().filter_map(|(option, (asked, _))| Some((*option, asked.as_deref()?))).collect();
-        let is = if is.is_empty() { "none" } else { is };
-        Err(CliError::new(
-            Exit::Refused,
-            "already_running",
-            format!("scpd runs already, and not with {option} {asked}"),
-        )
-        .because(format!("it runs with {is}"))
-        .remedy(match is_run_by_systemd() {
-            true => format!(
-                "restart it with those options, then repeat this command: {}",
-                flags::restart_with(&wanted)
-            ),
-            false => "stop it, then repeat this command, which starts it".into(),
-        }))
+        Ok(())
     }
 
     fn spawn(&self, program: &Path, log: &Path) -> Result<Child> {
@@ -183,12 +182,22 @@ impl Daemon {
             if let Some((child, log)) = &mut child
                 && let Ok(Some(status)) = child.try_wait()
             {
-                return Err(died(status, log));
+                return Err(exit_error(status, log));
             }
 
             tokio::time::sleep(POLL).await;
         }
     }
+}
+
+fn restart_advice(settings: &[Setting]) -> String {
+    if !is_run_by_systemd() {
+        return "stop it, then repeat this command, which starts it".into();
+    }
+
+    let wanted: Vec<(&str, &str)> =
+        settings.iter().filter_map(|setting| Some((setting.option, setting.asked.as_deref()?))).collect();
+    format!("restart it with those options, then repeat this command: {}", flags::restart_with(&wanted))
 }
 
 /// Whether a line of `/proc/locks` is about this inode: `1: FLOCK  ADVISORY  WRITE 4711 08:01:1234567 0 EOF`.
@@ -206,9 +215,10 @@ pub fn say_address(out: Out, running: &LocalStatus) {
     out.talk(format!("Other servers reach this one at {address}."));
 
     let Some(other) = running.other_addresses.first() else { return };
-    let how = match is_run_by_systemd() {
-        true => flags::restart_with(&[("--listen", other)]),
-        false => format!("stop scpd, and repeat this command with --listen {other}"),
+    let how = if is_run_by_systemd() {
+        flags::restart_with(&[("--listen", other)])
+    } else {
+        format!("stop scpd, and repeat this command with --listen {other}")
     };
     out.talk(format!("It also has {}. To take another one: {how}", running.other_addresses.join(", ")));
 }
@@ -230,17 +240,18 @@ fn start_unit() -> Result<()> {
 }
 
 /// Finds `scpd` next to this program, or else in `PATH`.
-fn find() -> Result<PathBuf> {
+fn find_program() -> Result<PathBuf> {
     let beside = std::env::current_exe().ok().and_then(|path| Some(path.parent()?.join("scpd")));
     let searched = std::env::var_os("PATH").unwrap_or_default();
-    let candidates = beside.into_iter().chain(std::env::split_paths(&searched).map(|dir| dir.join("scpd")));
-    candidates.into_iter().find(|path| path.is_file()).ok_or_else(|| {
+    let mut candidates =
+        beside.into_iter().chain(std::env::split_paths(&searched).map(|dir| dir.join("scpd")));
+    candidates.find(|path| path.is_file()).ok_or_else(|| {
         CliError::not_found("scpd is not running and is neither beside scpctl nor in PATH")
             .remedy("install it beside scpctl, or start it yourself and repeat this command")
     })
 }
 
-fn died(status: std::process::ExitStatus, log: &Path) -> CliError {
+fn exit_error(status: std::process::ExitStatus, log: &Path) -> CliError {
     let mut error = CliError::failed(format!("scpd exited immediately ({status})"));
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);

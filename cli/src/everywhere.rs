@@ -16,19 +16,19 @@ use crate::{
 
 tokio::task_local! {
     /// Buffered stdout of a command that runs for several cities concurrently.
-    static SAID: RefCell<Vec<u8>>;
+    static OUTPUT: RefCell<Vec<u8>>;
 }
 
 /// Buffers output instead of printing it while a command runs for several cities. Returns whether it buffered the bytes.
 pub fn kept(bytes: &[u8]) -> bool {
-    SAID.try_with(|said| said.borrow_mut().extend_from_slice(bytes)).is_ok()
+    OUTPUT.try_with(|output| output.borrow_mut().extend_from_slice(bytes)).is_ok()
 }
 
 struct Answer {
     city: String,
     age_ms: u64,
     /// The command's output, or why there is none.
-    said: Result<Vec<u8>>,
+    output: Result<Vec<u8>>,
 }
 
 /// Queries all cities concurrently, and shows the responses under their names.
@@ -41,21 +41,23 @@ pub async fn run(matches: &ArgMatches, app: &App) -> Result<()> {
 
     let answers = join_all(cities.into_iter().map(|city| run_in_city(app, city, matches))).await;
     match app.out.format {
-        Format::Table => answers.iter().try_for_each(|answer| app.out.raw(section(answer).as_bytes()))?,
+        Format::Table => {
+            for answer in &answers {
+                app.out.raw(section(answer).as_bytes())?;
+            }
+        }
         Format::Json => app.out.data(&answers.iter().map(entry).collect::<Vec<_>>(), |_| String::new())?,
     }
 
     let silent: Vec<&str> =
-        answers.iter().filter(|answer| answer.said.is_err()).map(|answer| answer.city.as_str()).collect();
-    match silent.is_empty() {
-        true => Ok(()),
-        false => {
-            let what =
-                format!("{} of {} cities gave no answer: {}", silent.len(), answers.len(), silent.join(", "));
-            Err(CliError::new(Exit::Unavailable, "cities_missing", what)
-                .remedy(format!("What is agreed with one of them: scpctl federate show {}", silent[0])))
-        }
+        answers.iter().filter(|answer| answer.output.is_err()).map(|answer| answer.city.as_str()).collect();
+    if silent.is_empty() {
+        return Ok(());
     }
+
+    let what = format!("{} of {} cities gave no answer: {}", silent.len(), answers.len(), silent.join(", "));
+    Err(CliError::new(Exit::Unavailable, "cities_missing", what)
+        .remedy(format!("What is agreed with one of them: scpctl federate show {}", silent[0])))
 }
 
 async fn run_in_city(app: &App, city: String, matches: &ArgMatches) -> Answer {
@@ -67,31 +69,31 @@ async fn run_in_city(app: &App, city: String, matches: &ArgMatches) -> Answer {
             Ok(command) => crate::run(command, &app).await,
             Err(error) => Err(CliError::usage(error.to_string())),
         };
-        (done, SAID.with(RefCell::take), app.age_ms())
+        (done, OUTPUT.with(RefCell::take), app.age_ms())
     };
 
-    let (done, said, age_ms) = SAID.scope(RefCell::default(), asking).await;
-    Answer { city, age_ms, said: done.map(|()| said) }
+    let (done, output, age_ms) = OUTPUT.scope(RefCell::default(), asking).await;
+    Answer { city, age_ms, output: done.map(|()| output) }
 }
 
 fn section(answer: &Answer) -> String {
-    let Answer { city, age_ms, said } = answer;
-    match said {
-        Ok(said) => {
+    let Answer { city, age_ms, output } = answer;
+    match output {
+        Ok(output) => {
             let age = if *age_ms == 0 { "now".into() } else { format!("{} ago", duration_ms(*age_ms)) };
-            format!("== {}, {age}\n{}\n", clean(city), String::from_utf8_lossy(said))
+            format!("== {}, {age}\n{}\n", clean(city), String::from_utf8_lossy(output))
         }
         Err(error) => format!("== {}: no answer\n{}\n", clean(city), error.render()),
     }
 }
 
 fn entry(answer: &Answer) -> Value {
-    let Answer { city, age_ms, said } = answer;
-    match said {
-        Ok(said) => {
-            let said: Value =
-                serde_json::from_slice(said).unwrap_or_else(|_| String::from_utf8_lossy(said).into());
-            json!({"city": city, "age_ms": age_ms, "answer": said})
+    let Answer { city, age_ms, output } = answer;
+    match output {
+        Ok(output) => {
+            let output: Value =
+                serde_json::from_slice(output).unwrap_or_else(|_| String::from_utf8_lossy(output).into());
+            json!({"city": city, "age_ms": age_ms, "answer": output})
         }
         Err(error) => {
             let error: Value = serde_json::from_str(&error.render_json()).unwrap_or_default();

@@ -76,6 +76,7 @@ pub fn certificates(path: &Path, limit: usize) -> Result<String> {
         return decode(path, &content);
     }
 
+    // 48 bytes fill the 64 characters of a PEM line.
     let lines: Vec<String> = content.chunks(48).map(|chunk| data_encoding::BASE64.encode(chunk)).collect();
     Ok(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")))
 }
@@ -115,13 +116,15 @@ pub fn whole(path: &Path) -> Result<(PathBuf, Option<NamedTempFile>)> {
 
 /// Whether a rename to `path` delivers the data. It would replace a device, or the link `/dev/stdout`, instead of writing to it.
 pub fn is_replaceable(path: &Path) -> bool {
+    if is_stdin(path) {
+        return false;
+    }
+    let Ok(existing) = path.metadata() else { return true };
+
+    // Descriptors 0 to 2 are the standard streams.
     let identity = |path: &Path| path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
     let is_stream = |fd: u8| identity(Path::new(&format!("/dev/fd/{fd}"))) == identity(path);
-    match path.metadata() {
-        _ if is_stdin(path) => false,
-        Ok(existing) => existing.is_file() && !(path.is_symlink() && (0..=2).any(is_stream)),
-        Err(_) => true,
-    }
+    existing.is_file() && !(path.is_symlink() && (0..=2).any(is_stream))
 }
 
 pub fn folder_of(path: &Path) -> &Path {

@@ -46,7 +46,11 @@ impl Host for App {
                 spinner.get_or_insert_with(|| self.spinner("")).set_message(clean(&text))
             }
             Some(text) => self.out.talk(text),
-            None => spinner.take().iter().for_each(|spinner| spinner.finish_and_clear()),
+            None => {
+                if let Some(spinner) = spinner.take() {
+                    spinner.finish_and_clear();
+                }
+            }
         }
     }
 
@@ -60,9 +64,8 @@ impl Host for App {
 
     async fn run_job(&self, job: Job, file: &str) -> Result<Outcome> {
         if let Job::UnpackShare(share) = &job {
-            return workflow::fill_share(share, &files::path_of(file), self)
-                .await
-                .map(|()| Outcome::default());
+            workflow::fill_share(share, &files::path_of(file), self).await?;
+            return Ok(Outcome::default());
         }
 
         let database = job.login().map(|login| login.id.clone()).unwrap_or_default();

@@ -47,25 +47,38 @@ pub fn typed(matches: &ArgMatches) -> Command {
 
 /// The option through which a field was given, or the field's own name if there is none.
 fn option(command: &Command, field: &str) -> String {
-    let is_there = |long: &str| command.get_arguments().any(|argument| argument.get_long() == Some(long));
+    let has_option = |long: &str| command.get_arguments().any(|argument| argument.get_long() == Some(long));
     // Map a field inside a list, such as `grants[0].project`, to the list's option, `--grant`.
-    if let Some((list, _)) = field.split_once("s[").filter(|(list, _)| is_there(list)) {
+    if let Some((list, _)) = field.split_once("s[").filter(|(list, _)| has_option(list)) {
         return format!("--{list}");
     }
 
-    let path = field.replace("staff_only.", "staff_");
-    let last = path.rsplit('.').next().unwrap_or(field);
-    let word = last.split('[').next().unwrap_or(last);
-    let word = UNITS.iter().find_map(|unit| word.strip_suffix(unit)).unwrap_or(word).replace('_', "-");
-    let single = word.strip_suffix('s').unwrap_or(&word).to_owned();
-    let others = OTHER_NAMES.iter().filter(|(name, _)| *name == word).map(|(_, other)| (*other).to_owned());
-    let names: Vec<String> = [word.clone(), single].into_iter().chain(others).collect();
-
+    let names = candidate_names(field);
     let is_positional = |name: &&String| command.get_positionals().any(|arg| arg.get_id() == name.as_str());
-    match names.iter().find(|long| is_there(long)) {
+    match names.iter().find(|long| has_option(long)) {
         Some(long) => format!("--{long}"),
         None => names.iter().find(is_positional).map_or(field, String::as_str).to_owned(),
     }
+}
+
+/// The names that a field's option may have, in order of preference.
+fn candidate_names(field: &str) -> Vec<String> {
+    // Reduce a path such as `resources.memory_mib` or `keypairs[0]` to its last word, without index and unit.
+    let path = field.replace("staff_only.", "staff_");
+    let last = path.rsplit('.').next().unwrap_or(field);
+    let without_index = last.split('[').next().unwrap_or(last);
+    let without_unit =
+        UNITS.iter().find_map(|unit| without_index.strip_suffix(unit)).unwrap_or(without_index);
+    let word = without_unit.replace('_', "-");
+
+    let singular = word.strip_suffix('s').unwrap_or(&word).to_owned();
+    let mut names = vec![word.clone(), singular];
+    for (name, other) in OTHER_NAMES {
+        if name == word {
+            names.push(other.to_owned());
+        }
+    }
+    names
 }
 
 /// Names the options, in place of the API's fields, in an error about invalid fields.

@@ -21,6 +21,12 @@ const PASSWORD_BYTES_MAX: usize = 1024;
 /// Maximum size of a password file. A larger file is assumed to be the wrong file.
 const PASSWORD_FILE_BYTES_MAX: usize = 2 * PASSWORD_BYTES_MAX;
 
+const CTRL_C: u8 = 3;
+const CTRL_D: u8 = 4;
+const BACKSPACE: u8 = 8;
+const CTRL_U: u8 = 21;
+const DELETE: u8 = 127;
+
 /// Saved terminal settings, which are restored on drop.
 pub struct Restore {
     terminal: OwnedFd,
@@ -40,7 +46,7 @@ pub fn raw(terminal: OwnedFd) -> std::io::Result<Restore> {
 
 /// Switches the terminal to unbuffered input without echo. Ctrl-C arrives as a byte, so that it cannot end
 /// the process with the echo off.
-fn unseen(terminal: OwnedFd) -> std::io::Result<Restore> {
+fn disable_echo(terminal: OwnedFd) -> std::io::Result<Restore> {
     change(terminal, |settings| {
         settings.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
         settings.special_codes[SpecialCodeIndex::VMIN] = 1;
@@ -61,7 +67,7 @@ fn change(terminal: OwnedFd, how: impl FnOnce(&mut Termios)) -> std::io::Result<
 /// where every user of the machine could read it.
 pub fn password(prompt: &str, file: Option<&Path>, out: Out) -> Result<String> {
     let Some(path) = file else {
-        return typed(prompt, || {
+        return ask_without_echo(prompt, || {
             CliError::usage("a password is needed and there is no terminal to type it at")
                 .remedy("give it in a file (--password-file FILE) or a pipe (--password-file -)")
         });
@@ -84,7 +90,7 @@ fn first_line(text: &str, name: &str) -> Result<String> {
 
 /// Prompts for a secret at the terminal. `option` names the command-line option to suggest if there is no terminal.
 pub fn secret(prompt: &str, option: &str) -> Result<String> {
-    typed(prompt, || {
+    ask_without_echo(prompt, || {
         CliError::usage(format!(
             "the {} is needed and there is no terminal to type it at",
             prompt.to_lowercase()
@@ -93,7 +99,7 @@ pub fn secret(prompt: &str, option: &str) -> Result<String> {
     })
 }
 
-fn typed(prompt: &str, no_terminal: impl Fn() -> CliError) -> Result<String> {
+fn ask_without_echo(prompt: &str, no_terminal: impl Fn() -> CliError) -> Result<String> {
     let mut terminal = File::options().read(true).write(true).open("/dev/tty").map_err(|_| no_terminal())?;
     if !terminal.is_terminal() {
         return Err(no_terminal());
@@ -101,7 +107,7 @@ fn typed(prompt: &str, no_terminal: impl Fn() -> CliError) -> Result<String> {
 
     let handle = terminal.try_clone().map_err(|_| no_terminal())?;
     // Turn echo off before the prompt: the user may type as soon as it appears.
-    let restore = unseen(handle.into()).map_err(|_| no_terminal())?;
+    let restore = disable_echo(handle.into()).map_err(|_| no_terminal())?;
     let _ = write!(terminal, "{prompt}: ");
     let line = read_unseen(&mut terminal);
     drop(restore);
@@ -132,13 +138,12 @@ fn read_unseen(from: &mut impl Read) -> Result<Option<String>> {
                     String::from_utf8(line).map_err(|_| CliError::usage("the password is not UTF-8 text"))?;
                 return Ok(Some(line));
             }
-            3 | 4 => return Ok(None),
-            8 | 127 => {
-                // Erase one character, however many bytes it has.
+            CTRL_C | CTRL_D => return Ok(None),
+            BACKSPACE | DELETE => {
+                // Erase one character, however many bytes it has. In UTF-8, all but its first are 0b10xxxxxx.
                 while line.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {}
             }
-            // Ctrl-U erases the line.
-            21 => line.clear(),
+            CTRL_U => line.clear(),
             byte if line.len() < PASSWORD_BYTES_MAX => line.push(byte),
             _ => {}
         }

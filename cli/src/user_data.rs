@@ -80,8 +80,8 @@ fn ignored(bytes: &[u8]) -> Option<String> {
     }
 
     let compact: String = text.split_whitespace().collect();
-    if BASE64.decode(compact.as_bytes()).is_ok_and(|inner| inner.starts_with(GZIP) || inner.starts_with(b"#"))
-    {
+    let decoded = BASE64.decode(compact.as_bytes());
+    if decoded.is_ok_and(|inner| inner.starts_with(GZIP) || inner.starts_with(b"#")) {
         return Some("it is in base64 already: decode it first (base64 -d)".into());
     }
 

@@ -110,13 +110,7 @@ pub fn render(status: &v1::Status, nodes: &[v1::Node]) -> String {
     if !status.warnings.is_empty() {
         text.push('\n');
         for warning in &status.warnings {
-            text.push_str(&clean(&format!("Warning: {}\n", warning.message)));
-            if let Some(since) = &warning.since {
-                text.push_str(&format!("  Since: {since}\n"));
-            }
-            if let Some(remedy) = &warning.remedy {
-                text.push_str(&clean(&format!("  Remedy: {remedy}\n")));
-            }
+            text.push_str(&warning_lines(warning));
         }
     }
 
@@ -128,6 +122,17 @@ pub fn render(status: &v1::Status, nodes: &[v1::Node]) -> String {
         text.push_str(&clean(&format!("Why {0} is down: scpctl node explain {0}\n", node.name)));
     }
 
+    text
+}
+
+fn warning_lines(warning: &v1::Warning) -> String {
+    let mut text = clean(&format!("Warning: {}\n", warning.message));
+    if let Some(since) = &warning.since {
+        text.push_str(&format!("  Since: {since}\n"));
+    }
+    if let Some(remedy) = &warning.remedy {
+        text.push_str(&clean(&format!("  Remedy: {remedy}\n")));
+    }
     text
 }
 

@@ -95,16 +95,14 @@ pub async fn runs_on_servers(request: &mut Request, app: &App) -> Result<bool> {
     // Run the workflow locally if its input is a `pg_dump` directory, which cannot be uploaded, or an empty
     // file, for which the local steps give a clearer error.
     let size = |file: &mut String| {
-        files::path_of(file)
-            .metadata()
-            .ok()
-            .filter(|metadata| metadata.is_file() && metadata.len() > 0)
-            .map(|metadata| metadata.len())
+        let metadata = files::path_of(file).metadata().ok()?;
+        (metadata.is_file() && metadata.len() > 0).then_some(metadata.len())
     };
 
     let size_bytes: Option<u64> = request.files().into_iter().map(size).sum();
-    // With `--stale`, run an export locally, because only that works without a quorum.
     let Some(size_bytes) = size_bytes else { return Ok(false) };
+
+    // With `--stale`, run an export locally, because only that works without a quorum.
     if app.global.stale && is_export(request) {
         return Ok(false);
     }
@@ -129,6 +127,7 @@ pub async fn runs_on_servers(request: &mut Request, app: &App) -> Result<bool> {
 
 /// Whether the file is a custom archive of `pg_dump` 16 or later, which Debian 12's `pg_restore` cannot read.
 fn needs_postgres_17(path: &Path) -> bool {
+    // The header has five magic bytes, and then the format's major and minor version.
     let mut header = [0; 7];
     let is_read = File::open(path).and_then(|mut file| file.read_exact(&mut header)).is_ok();
     is_read && header.starts_with(b"PGDMP") && header[5..] >= [1, 15][..]

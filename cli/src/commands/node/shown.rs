@@ -59,11 +59,13 @@ pub fn rows_as_seen(nodes: &[v1::Node], answers: impl Fn(&v1::Node) -> bool) -> 
             "HEARD",
         ],
         nodes.iter().map(|node| {
+            let is_silent = !answers(node) && node.phase != v1::NodePhase::Down;
+            let state = if is_silent { "silent" } else { phase(node.phase) };
+            let heard = node.live.as_ref().map(|live| format!("{} ago", duration_ms(live.heard_ms_ago)));
             [
                 node.name.clone(),
                 node.zone.clone(),
-                if answers(node) || node.phase == v1::NodePhase::Down { phase(node.phase) } else { "silent" }
-                    .into(),
+                state.into(),
                 role(node.role).into(),
                 compute(node).into(),
                 node.vms.to_string(),
@@ -71,10 +73,7 @@ pub fn rows_as_seen(nodes: &[v1::Node], answers: impl Fn(&v1::Node) -> bool) -> 
                 node.software.clone(),
                 node.api_address.clone(),
                 load(node.live.as_ref()),
-                node.live
-                    .as_ref()
-                    .map(|live| format!("{} ago", duration_ms(live.heard_ms_ago)))
-                    .unwrap_or_default(),
+                heard.unwrap_or_default(),
             ]
         }),
     )
@@ -88,15 +87,15 @@ fn load(live: Option<&v1::NodeLive>) -> String {
 
 /// Formats the live data that a node reports about itself.
 fn live(node: &v1::Node) -> String {
-    let Some(said) = &node.live else { return "no heartbeat was received".into() };
+    let Some(live) = &node.live else { return "no heartbeat was received".into() };
     let free = |amount: Option<u64>| amount.map(mib).unwrap_or_else(|| "?".into());
     format!(
         "load {}, {} memory and {} disk unused, up {}; last seen {} ago",
-        load(Some(said)),
-        free(said.memory_mib_free),
-        free(said.disk_mib_free),
-        said.uptime_s.map(|s| duration_ms(s.saturating_mul(1000))).unwrap_or_else(|| "?".into()),
-        duration_ms(said.heard_ms_ago)
+        load(Some(live)),
+        free(live.memory_mib_free),
+        free(live.disk_mib_free),
+        live.uptime_s.map(|s| duration_ms(s.saturating_mul(1000))).unwrap_or_else(|| "?".into()),
+        duration_ms(live.heard_ms_ago)
     )
 }
 
@@ -146,7 +145,7 @@ pub fn show(node: &v1::Node) -> String {
 }
 
 /// Explains why a node is down and which observers report that, or why it accepts no VMs, and what to do.
-pub fn explain(node: &v1::Node, all: &[v1::Node]) -> String {
+pub fn explain(node: &v1::Node, nodes: &[v1::Node]) -> String {
     let name = &node.name;
     let mut lines = Vec::new();
     if let Some(down) = &node.down {
@@ -157,8 +156,8 @@ pub fn explain(node: &v1::Node, all: &[v1::Node]) -> String {
         ));
 
         for observer in &down.observers {
-            let who =
-                all.iter().find(|node| node.id == observer.node).map_or(&observer.node, |node| &node.name);
+            let observing_node = nodes.iter().find(|node| node.id == observer.node);
+            let who = observing_node.map_or(&observer.node, |node| &node.name);
             lines.push(match observer.silence_ms {
                 Some(ms) => format!("  {who} had received no heartbeat for {} either.", duration_ms(ms)),
                 None => format!("  {who} was queried and did not answer; it does not count."),

@@ -159,7 +159,7 @@ fn limit(text: &str) -> std::result::Result<(String, u64), String> {
 }
 
 impl Limits {
-    fn set(&self) -> Option<v1::QuotaSet> {
+    fn to_change(&self) -> Option<v1::QuotaSet> {
         let set = v1::QuotaSet {
             vms: self.vms,
             vcpus: self.vcpus,
@@ -181,13 +181,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     let client = app.client().await?;
     match command {
         Command::List(label) => {
-            let projects = app
-                .all(
-                    label.of(v1::ListQuery::default()),
-                    |query| client.list_projects(query),
-                    |project| &project.name,
-                )
-                .await?;
+            let query = label.of(v1::ListQuery::default());
+            let projects =
+                app.all(query, |query| client.list_projects(query), |project| &project.name).await?;
             app.out.data(&projects, |projects| rows(projects))
         }
         Command::Label(order) => label::set(app, "projects", None, order, show).await,
@@ -197,12 +193,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 id: Some(uuid::Uuid::now_v7().to_string()),
                 name: name.clone(),
                 department: department.clone(),
-                quota: quota.set(),
+                quota: quota.to_change(),
             };
             app.out.data(&client.create_project(&order).await?, show)
         }
         Command::Quota { name, quota, limit } => {
-            if let Some(set) = quota.set() {
+            if let Some(set) = quota.to_change() {
                 client.set_quota(name, &set).await?;
             }
             for (kind, limit) in limit {
@@ -225,11 +221,11 @@ async fn files(app: &App, project: &str, delete: &[String]) -> Result<()> {
     let client = app.client().await?;
     let mut files = client.list_files(project).await?.items;
     for id in delete {
-        match files.iter().find(|file| file.id == *id).map(|file| file.kind) {
-            Some(v1::StoredFileKind::Image | v1::StoredFileKind::Snapshot) => {
-                client.delete_image(id, None).await?
-            }
-            _ => client.delete_project_file(project, id).await?,
+        let kind = files.iter().find(|file| file.id == *id).map(|file| file.kind);
+        if matches!(kind, Some(v1::StoredFileKind::Image | v1::StoredFileKind::Snapshot)) {
+            client.delete_image(id, None).await?;
+        } else {
+            client.delete_project_file(project, id).await?;
         }
         files = client.list_files(project).await?.items;
     }
@@ -266,13 +262,12 @@ fn file_rows(files: &[v1::StoredFile]) -> String {
     table(["KIND", "NAME", "SIZE", "RELEASES", "IN USE", "ID"], files.iter().map(row))
 }
 
-/// Formats a quota for display.
-fn most(quota: u64, shown: impl Fn(u64) -> String) -> String {
+fn format_quota(quota: u64, shown: impl Fn(u64) -> String) -> String {
     if quota >= v1::QUOTA_MAX { "unlimited".into() } else { shown(quota) }
 }
 
 fn rows(projects: &[v1::Project]) -> String {
-    let of = |used: u64, quota: u64| format!("{used}/{}", most(quota, |quota| quota.to_string()));
+    let of = |used: u64, quota: u64| format!("{used}/{}", format_quota(quota, |quota| quota.to_string()));
     table(
         ["NAME", "DEPARTMENT", "VMS", "VCPUS", "MEMORY", "ID"],
         projects.iter().map(|project| {
@@ -284,7 +279,7 @@ fn rows(projects: &[v1::Project]) -> String {
                 format!(
                     "{} / {}",
                     mib(project.usage.resources.memory_mib),
-                    most(project.quota.memory_mib, mib)
+                    format_quota(project.quota.memory_mib, mib)
                 ),
                 project.id.clone(),
             ]
@@ -293,8 +288,8 @@ fn rows(projects: &[v1::Project]) -> String {
 }
 
 fn show(project: &v1::Project) -> String {
-    let of = |used: u64, quota: u64| format!("{used} of {}", most(quota, |quota| quota.to_string()));
-    let size = |used: u64, quota: u64| format!("{} of {}", mib(used), most(quota, mib));
+    let of = |used: u64, quota: u64| format!("{used} of {}", format_quota(quota, |quota| quota.to_string()));
+    let size = |used: u64, quota: u64| format!("{} of {}", mib(used), format_quota(quota, mib));
     let used = &project.usage.resources;
     let resources: Vec<String> = project
         .resources

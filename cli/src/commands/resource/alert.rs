@@ -62,8 +62,10 @@ impl Shown for Alert {
             ("relay", self.relay.clone().unwrap_or_default()),
             ("told and still so", self.told.join("\n")),
         ];
-        rows.extend(self.added_by.clone().map(|user| ("added by", user)));
 
+        if let Some(user) = &self.added_by {
+            rows.push(("added by", user.clone()));
+        }
         if self.paused {
             rows.push(("paused", "the user who added it has left the project".to_owned()));
         }
@@ -84,12 +86,12 @@ async fn find(app: &App, text: &str) -> Result<Resource<Alert>> {
 
 async fn remove(app: &App, names: &[String]) -> Result<()> {
     // Resolve all names first, so that nothing is deleted unless all exist.
-    let mut found = Vec::new();
+    let mut alerts = Vec::new();
     for name in names {
-        found.push(find(app, name).await?);
+        alerts.push(find(app, name).await?);
     }
 
-    for alert in found {
+    for alert in alerts {
         app.client().await?.delete_resource::<Alert>(&alert.id, None).await?;
         app.out.talk(format!("The alert {} is deleted.", alert.name));
     }
@@ -131,30 +133,28 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 relay: relay.clone(),
             };
 
-            let made = app.client().await?.create_resource::<Alert>(&order).await?;
-            app.out.data(&made, super::show)?;
+            let created = app.client().await?.create_resource::<Alert>(&order).await?;
+            app.out.data(&created, super::show)?;
 
-            let argument = if made.project.is_some() { &made.id } else { &name };
+            let argument = if created.project.is_some() { &created.id } else { &name };
             app.out.talk(format!("See whether it arrives: scpctl alert test {argument}"));
             Ok(())
         }
-        Command::Test { name } => {
-            let Resource { id, name, .. } = find(app, name).await?;
-            match app.slow_client().await?.test_alert(&id).await?.failure {
-                None => app.out.talk(format!(
-                    "The test alert was delivered to {name}.\n\
-                     This tested one server. Any server may send alerts, so run this command on each."
-                )),
-                Some(why) => {
-                    return Err(CliError::failed(format!("the test alert was not delivered to {name}"))
-                        .because(why)
-                        .remedy(
-                            "fix what is named, or remove it and add it again: scpctl alert remove --help",
-                        ));
-                }
-            }
-
-            Ok(())
-        }
+        Command::Test { name } => send_test(app, name).await,
     }
+}
+
+async fn send_test(app: &App, text: &str) -> Result<()> {
+    let Resource { id, name, .. } = find(app, text).await?;
+    if let Some(why) = app.slow_client().await?.test_alert(&id).await?.failure {
+        return Err(CliError::failed(format!("the test alert was not delivered to {name}"))
+            .because(why)
+            .remedy("fix what is named, or remove it and add it again: scpctl alert remove --help"));
+    }
+
+    app.out.talk(format!(
+        "The test alert was delivered to {name}.\n\
+         This tested one server. Any server may send alerts, so run this command on each."
+    ));
+    Ok(())
 }

@@ -44,14 +44,14 @@ pub(super) async fn clone(
 ) -> Result<v1::Resource<v1::Volume>> {
     let snapshot = snapshot(app, volume, &order.name).await?;
     let order = v1::VolumeCreate { image: Some(snapshot.id.clone()), ..order };
-    let made = super::create_protected::<v1::Volume>(app, &order, is_protected).await;
+    let created = super::create_protected::<v1::Volume>(app, &order, is_protected).await;
 
     // A snapshot stored in the volume's replicas can be deleted immediately, because they retain it until the
     // clone has copied the data. A snapshot that was copied to an image must stay, as the clone's base image.
     if snapshot.in_replicas {
         app.client().await?.delete_image(&snapshot.id, None).await?;
     }
-    made
+    created
 }
 
 /// Takes a snapshot of a volume. `about` gives the name and settings of the resulting image.
@@ -64,10 +64,7 @@ pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload)
 
     let image =
         follow(app, async |client| client.snapshot_volume(Client::new_image_id(), &about).await).await?;
-    match app.global.wait {
-        true => wait::replicated(app, client, &image.id).await,
-        false => Ok(image),
-    }
+    if app.global.wait { wait::replicated(app, client, &image.id).await } else { Ok(image) }
 }
 
 /// Exports a volume to a file, which has a temporary name until it is complete.
@@ -156,9 +153,8 @@ where
         };
 
         let outcome: Result<()> = rest.await;
-        if !outcome.as_ref().is_err_and(|error| error.exit == Exit::Unavailable)
-            || received_at.elapsed() >= app.wait_limit()
-        {
+        let is_interrupted = outcome.as_ref().is_err_and(|error| error.exit == Exit::Unavailable);
+        if !is_interrupted || received_at.elapsed() >= app.wait_limit() {
             bar.finish_and_clear();
             return outcome;
         }
@@ -186,8 +182,11 @@ pub(crate) fn stalled(silence: Duration) -> CliError {
 
 /// Writes a piece at offset `at`, leaving holes where it has zeros.
 pub(crate) fn write(to: &fs::File, at: u64, piece: &[u8]) -> io::Result<()> {
-    let parts = (at..).step_by(HOLE_BYTES).zip(piece.chunks(HOLE_BYTES));
-    parts
-        .filter(|(_, part)| part.iter().any(|byte| *byte != 0))
-        .try_for_each(|(at, part)| to.write_all_at(part, at))
+    let offsets = (at..).step_by(HOLE_BYTES);
+    for (offset, block) in offsets.zip(piece.chunks(HOLE_BYTES)) {
+        if block.iter().any(|byte| *byte != 0) {
+            to.write_all_at(block, offset)?;
+        }
+    }
+    Ok(())
 }

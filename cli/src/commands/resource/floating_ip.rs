@@ -71,10 +71,14 @@ impl Shown for FloatingIp {
     const CREATE: &str = "floating-ip create NAME --vm VM";
 
     fn columns(&self) -> [String; 3] {
-        let to = match (&self.vm, &self.port) {
-            _ if !self.forwards.is_empty() => forwards(self),
-            (None, Some(port)) => format!("port {}", port.name),
-            (vm, _) => name_of(vm.as_ref()),
+        let to = if !self.forwards.is_empty() {
+            forwards(self)
+        } else if let Some(port) = &self.port
+            && self.vm.is_none()
+        {
+            format!("port {}", port.name)
+        } else {
+            name_of(self.vm.as_ref())
         };
         [self.address.clone(), to, self.external_network.name.clone()]
     }

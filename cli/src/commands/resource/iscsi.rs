@@ -88,11 +88,11 @@ pub async fn create(order: &Create, app: &App) -> Result<()> {
     };
 
     let client = app.client().await?;
-    let mut made = client.create_resource::<IscsiExport>(&create).await?;
+    let mut created = client.create_resource::<IscsiExport>(&create).await?;
     if app.global.wait {
-        let id = made.id;
+        let id = created.id;
         let remedy = format!("scpctl volume explain {}", create.volume);
-        made = wait::until(app, "the iSCSI export", &remedy, async || {
+        created = wait::until(app, "the iSCSI export", &remedy, async || {
             let export = client.get_resource::<IscsiExport>(&id, None).await?;
             let is_served = export.spec.served_by.is_some();
             Ok(if is_served { Ok(export) } else { Err("waiting for a server".to_owned()) })
@@ -101,7 +101,7 @@ pub async fn create(order: &Create, app: &App) -> Result<()> {
         super::volume::wait_until_served(app, &create.volume).await?;
     }
 
-    app.out.data(&made, super::show)?;
+    app.out.data(&created, super::show)?;
     app.out.talk(format!(
         "iSCSI is not encrypted: use it on a network that you trust. Its CHAP password: scpctl iscsi-export credentials {}",
         volume.name

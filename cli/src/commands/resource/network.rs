@@ -125,7 +125,9 @@ impl Shown for Network {
     fn details(&self) -> Vec<(&'static str, String)> {
         let [ranges, router, ports] = self.columns();
         let mut rows = vec![("ranges", ranges), ("router", router), ("ports", ports)];
-        rows.extend(self.external_network.iter().map(|network| ("bridged to", network.name.clone())));
+        if let Some(network) = &self.external_network {
+            rows.push(("bridged to", network.name.clone()));
+        }
         [rows, NetworkOptions::rows(&self.settings)].concat()
     }
 }
@@ -195,27 +197,29 @@ async fn create(app: &App, wanted: &Create) -> Result<()> {
         ..NetworkCreate::default()
     };
 
-    let made: Resource<Network> = client.create_resource::<Network>(&order).await?;
+    let network: Resource<Network> = client.create_resource::<Network>(&order).await?;
     let mut subnets = Vec::new();
     let completed = async {
-        for (at, range) in ranges.iter().enumerate() {
-            let subnet = SubnetCreate {
-                name: if at == 0 { name.to_owned() } else { format!("{name}-{}", at + 1) },
+        for (index, range) in ranges.iter().enumerate() {
+            let is_first = index == 0;
+            let order = SubnetCreate {
+                name: if is_first { name.to_owned() } else { format!("{name}-{}", index + 1) },
                 project: project.clone(),
-                network: made.id.clone(),
+                network: network.id.clone(),
                 range: range.clone(),
-                gateway: if at == 0 { wanted.gateway.clone() } else { None },
+                gateway: if is_first { wanted.gateway.clone() } else { None },
                 settings: SubnetSettings {
-                    pools: if at == 0 { wanted.pools.clone() } else { None },
+                    pools: if is_first { wanted.pools.clone() } else { None },
                     ..SubnetSettings::default()
                 },
                 ..SubnetCreate::default()
             };
-            subnets.push(client.create_resource::<Subnet>(&subnet).await?.id);
+            let subnet = client.create_resource::<Subnet>(&order).await?;
+            subnets.push(subnet.id);
         }
 
         if let Some(router) = router {
-            let connect = RouterChange { connect: vec![made.id.clone()], ..RouterChange::default() };
+            let connect = RouterChange { connect: vec![network.id.clone()], ..RouterChange::default() };
             client.change_resource::<Router>(router, app.within(router).as_deref(), &connect).await?;
         }
 
@@ -227,7 +231,7 @@ async fn create(app: &App, wanted: &Create) -> Result<()> {
         for subnet in &subnets {
             let _ = client.delete_resource::<Subnet>(subnet, None).await;
         }
-        let _ = client.delete_resource::<Network>(&made.id, None).await;
+        let _ = client.delete_resource::<Network>(&network.id, None).await;
         return Err(error);
     }
 
@@ -235,8 +239,8 @@ async fn create(app: &App, wanted: &Create) -> Result<()> {
         app.out.talk(format!("VMs get no address in it until it has a range: scpctl subnet create {name} --network {name} --range 10.20.0.0/24"));
     }
 
-    let made = client.get_resource::<Network>(&made.id, None).await?;
-    app.out.data(&made, super::show)
+    let network = client.get_resource::<Network>(&network.id, None).await?;
+    app.out.data(&network, super::show)
 }
 
 #[cfg(test)]

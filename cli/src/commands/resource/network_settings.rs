@@ -13,10 +13,21 @@ pub fn list(words: Option<&Vec<String>>) -> Option<Vec<String>> {
 
 /// A row for each setting that is switched off, and for each list that has items.
 fn rows(flags: &[(&'static str, Option<bool>)], lists: &[(&'static str, &Option<Vec<String>>)]) -> Rows {
-    let flags =
-        flags.iter().filter(|(_, is_on)| *is_on == Some(false)).map(|(name, _)| (*name, yes_no(false)));
-    let lists = lists.iter().filter_map(|(name, items)| Some((*name, items.as_ref()?.join(", "))));
-    flags.chain(lists.filter(|(_, items)| !items.is_empty())).collect()
+    let mut rows = Rows::new();
+    for &(name, is_on) in flags {
+        if is_on == Some(false) {
+            rows.push((name, yes_no(false)));
+        }
+    }
+
+    for &(name, items) in lists {
+        let text = items.as_deref().unwrap_or_default().join(", ");
+        if !text.is_empty() {
+            rows.push((name, text));
+        }
+    }
+
+    rows
 }
 
 #[derive(Debug, clap::Args)]

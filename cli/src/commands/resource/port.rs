@@ -87,15 +87,18 @@ impl Shown for Port {
     }
 }
 
-pub async fn run(command: &Command, app: &App) -> Result<()> {
-    let set_vm = async |port: &str, vm: &str| {
-        let before = app.client().await?.get_resource::<Port>(port, app.within(port).as_deref()).await?;
-        let change = PortChange { vm: Some(vm.into()), ..PortChange::default() };
-        super::change::<Port>(app, port, &change).await?;
-        let before = before.spec.vm.map(|vm| vm.id);
-        taken_up(app, if vm.is_empty() { before.as_deref() } else { Some(vm) }).await
-    };
+/// Attaches a port to a VM, or detaches it if `vm` is empty.
+async fn set_vm(app: &App, port: &str, vm: &str) -> Result<()> {
+    let before = app.client().await?.get_resource::<Port>(port, app.within(port).as_deref()).await?;
+    let change = PortChange { vm: Some(vm.into()), ..PortChange::default() };
+    super::change::<Port>(app, port, &change).await?;
 
+    let former_vm = before.spec.vm.map(|vm| vm.id);
+    let affected_vm = if vm.is_empty() { former_vm.as_deref() } else { Some(vm) };
+    taken_up(app, affected_vm).await
+}
+
+pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Any(verb) => run_verb::<Port>(verb, app).await,
         Command::Create { name, network, vm, address, mac, security_group, options } => {
@@ -122,7 +125,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             }
             super::change::<Port>(app, name, &PortChange { vm: None, security_groups, settings }).await
         }
-        Command::Attach { port, vm } => set_vm(port, vm).await,
-        Command::Detach { port } => set_vm(port, "").await,
+        Command::Attach { port, vm } => set_vm(app, port, vm).await,
+        Command::Detach { port } => set_vm(app, port, "").await,
     }
 }

@@ -65,7 +65,7 @@ pub struct Rules {
 impl Rules {
     /// Converts the options to API rules: simple `SecurityRule`s for ingress without a description, and
     /// otherwise `GroupRule`s. The other list is empty.
-    fn forms(&self) -> (Vec<SecurityRule>, Vec<GroupRule>) {
+    fn to_api_rules(&self) -> (Vec<SecurityRule>, Vec<GroupRule>) {
         if !self.egress && self.description.is_none() {
             return (rules(&self.rules, self.from.as_deref()), Vec::new());
         }
@@ -134,7 +134,9 @@ impl Shown for SecurityGroup {
         let rules: Vec<String> = self.rules.iter().map(describe_rule).collect();
         let members = yes_no(self.admits_members);
         let mut rows = vec![("allows", rules.join("\n")), ("allows out", egress_lines(&self.all_rules))];
-        rows.extend(descriptions(&self.all_rules));
+        if let Some(row) = descriptions(&self.all_rules) {
+            rows.push(row);
+        }
         rows.extend([("members let each other in", members), ("ports", self.ports.to_string())]);
         rows
     }
@@ -154,12 +156,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             super::create::<SecurityGroup>(app, &order).await
         }
         Command::Allow(rules) => {
-            let (add, add_rules) = rules.forms();
+            let (add, add_rules) = rules.to_api_rules();
             let change = SecurityGroupChange { add, add_rules, ..SecurityGroupChange::default() };
             super::change::<SecurityGroup>(app, &rules.name, &change).await
         }
         Command::Revoke(rules) => {
-            let (remove, remove_rules) = rules.forms();
+            let (remove, remove_rules) = rules.to_api_rules();
             let change = SecurityGroupChange { remove, remove_rules, ..SecurityGroupChange::default() };
             super::change::<SecurityGroup>(app, &rules.name, &change).await
         }

@@ -77,11 +77,15 @@ pub(super) async fn run(args: &Files, app: &App) -> Result<()> {
     if args.list {
         let mut entries = receiver.list().await?;
         spinner.finish_and_clear();
+
+        // The requested path itself is listed with an empty name. Name it if it is a file, and omit it otherwise.
         match entries.first_mut() {
             Some(top) if top.kind != SavedFileKind::Directory => top.path = SavedPath::Text(name),
             Some(_) | None => entries.retain(|entry| entry.path.as_path() != Path::new("")),
         }
-        return app.out.data(&entries, |all| table(["MODIFIED", "SIZE", "NAME"], all.iter().map(row)));
+        return app
+            .out
+            .data(&entries, |entries| table(["MODIFIED", "SIZE", "NAME"], entries.iter().map(row)));
     }
 
     let saved = tokio::select! {

@@ -103,9 +103,10 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 
     let archive = pack(&folder, &index(header, &items), &items)
         .map_err(|error| CliError::failed(format!("the archive cannot be built: {error}")))?;
-    match files::is_stdin(&file) {
-        true => app.out.raw(&archive)?,
-        false => write_new(&file, &archive)?,
+    if files::is_stdin(&file) {
+        app.out.raw(&archive)?;
+    } else {
+        write_new(&file, &archive)?;
     }
 
     report(app, &file, archive.len() as u64, &items)
@@ -113,10 +114,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 
 /// All items, and a description of how current the city's state is.
 async fn collect(app: &App) -> Result<(Vec<Item>, String)> {
-    let deadline = match app.global.is_timeout_default {
-        true => ITEM_DEADLINE,
-        false => Duration::from_secs(app.global.timeout),
-    };
+    let deadline =
+        if app.global.is_timeout_default { ITEM_DEADLINE } else { Duration::from_secs(app.global.timeout) };
 
     let is_server = server::is_root_on_server(&app.socket());
     let of_city = async {
@@ -132,10 +131,12 @@ async fn collect(app: &App) -> Result<(Vec<Item>, String)> {
     };
 
     let of_server = async {
-        Ok::<_, CliError>(match is_server {
-            true => server::collect(app, deadline).await,
-            false => vec![Item::missing("server/", "system facts and the log need root on a server")],
-        })
+        let items = if is_server {
+            server::collect(app, deadline).await
+        } else {
+            vec![Item::missing("server/", "system facts and the log need root on a server")]
+        };
+        Ok::<_, CliError>(items)
     };
 
     let ((mut items, state), of_server) = tokio::try_join!(of_city, of_server)?;
@@ -194,18 +195,18 @@ fn pack(folder: &str, index: &str, items: &[Item]) -> io::Result<Vec<u8>> {
 /// Fails early if [`write_new`] would reject this path, so that the bundle is not collected in vain.
 fn check_destination(file: &Path) -> Result<()> {
     if files::is_stdin(file) {
-        return match io::stdout().is_terminal() {
-            true => Err(CliError::usage("an archive cannot be written to a terminal")
-                .remedy("write it to a file: scpctl support-bundle")),
-            false => Ok(()),
-        };
+        if io::stdout().is_terminal() {
+            return Err(CliError::usage("an archive cannot be written to a terminal")
+                .remedy("write it to a file: scpctl support-bundle"));
+        }
+        return Ok(());
     }
 
     if file.symlink_metadata().is_ok() {
         return Err(write_error(file, &io::ErrorKind::AlreadyExists.into()));
     }
 
-    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = files::folder_of(file);
     fs::metadata(directory).map(drop).map_err(|error| CliError::file(directory, &error))
 }
 

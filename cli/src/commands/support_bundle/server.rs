@@ -58,7 +58,7 @@ pub fn is_root_on_server(socket: &Path) -> bool {
 
 pub async fn collect(app: &App, deadline: Duration) -> Vec<Item> {
     let (mut items, facts, texts) = tokio::join!(
-        of_scpd(app, deadline),
+        collect_from_scpd(app, deadline),
         run_all(FACTS, str::to_owned, deadline),
         run_all(TEXTS, redact::secrets, deadline)
     );
@@ -81,7 +81,7 @@ async fn run_all(
 }
 
 /// Collects `scpd`'s log and, from its local API, this node's status and its view of the other nodes' Raft logs.
-async fn of_scpd(app: &App, deadline: Duration) -> Vec<Item> {
+async fn collect_from_scpd(app: &App, deadline: Duration) -> Vec<Item> {
     let (status, raft) = tokio::join!(
         within(deadline, async { app.local()?.status().await }),
         within(deadline, async { app.local()?.recovery().await })
@@ -89,13 +89,14 @@ async fn of_scpd(app: &App, deadline: Duration) -> Vec<Item> {
 
     let data_dir = status.as_ref().ok().and_then(|status| status.data_dir.as_deref());
     let file = format!("{}/scpd.log", data_dir.unwrap_or(daemon::DATA_DIR));
-    let mut log: Vec<&str> = match Path::new(SYSTEMD).exists() {
-        true => "journalctl --no-pager --all -o cat -u scpd -t scpd".split(' ').collect(),
-        false => vec!["tail", &file],
+    let mut log_command: Vec<&str> = if Path::new(SYSTEMD).exists() {
+        "journalctl --no-pager --all -o cat -u scpd -t scpd".split(' ').collect()
+    } else {
+        vec!["tail", &file]
     };
-    log.extend(["-n", LOG_LINES]);
+    log_command.extend(["-n", LOG_LINES]);
 
-    let log = run(&log, deadline).await;
+    let log = run(&log_command, deadline).await;
     // Redact in a separate thread, so that it does not use up the deadlines of other items.
     let log = tokio::task::spawn_blocking(move || log.map(|text| redact::log(&text))).await;
     let log = log.unwrap_or_else(|_| Err("the log cannot be redacted".to_owned()));

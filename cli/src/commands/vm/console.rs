@@ -26,11 +26,11 @@ const ESCAPE: u8 = 0x1d;
 /// After piped input has ended, a guest that has been silent for this long is assumed to have finished its
 /// output.
 const QUIET: Duration = Duration::from_secs(2);
-/// Polling interval of `log --follow`.
-const FOLLOW: Duration = Duration::from_secs(1);
+/// Polling interval of `log --follow`, and of a console that reconnects.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long to wait for a guest that has stopped or moved. It is longer than a failover to another server.
-const AGAIN_WITHIN: Duration = Duration::from_secs(90);
+const RECONNECT_WITHIN: Duration = Duration::from_secs(90);
 
 /// Who ended a console.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,18 +53,17 @@ pub async fn run(vm: &str, app: &App) -> Result<()> {
     // Share one reader across connections: it may hold a key typed while the guest restarted.
     let mut stdin = tokio::io::stdin();
     loop {
-        match attached(console.input, console.output, &mut stdin, interactive, app.out).await? {
-            Ended::ByPerson if interactive => app.out.talk("\nLeft the console; the VM keeps running."),
-            Ended::ByGuest if interactive => {
-                console = match reconnect(vm, app).await? {
-                    Some(console) => console,
-                    None => return Ok(()),
-                };
-                continue;
-            }
-            Ended::ByPerson | Ended::ByGuest => {}
+        let ended = attached(console.input, console.output, &mut stdin, interactive, app.out).await?;
+        if !interactive {
+            return Ok(());
         }
-        return Ok(());
+        if ended == Ended::ByPerson {
+            app.out.talk("\nLeft the console; the VM keeps running.");
+            return Ok(());
+        }
+
+        let Some(reopened) = reconnect(vm, app).await? else { return Ok(()) };
+        console = reopened;
     }
 }
 
@@ -124,14 +123,13 @@ async fn reconnect(vm: &str, app: &App) -> Result<Option<Console>> {
             Err(_) => {}
         }
 
-        if started_at.elapsed() > AGAIN_WITHIN
-            || now.as_ref().is_err_and(|error| error.exit != Exit::Unavailable)
-        {
+        let is_refused = now.as_ref().is_err_and(|error| error.exit != Exit::Unavailable);
+        if started_at.elapsed() > RECONNECT_WITHIN || is_refused {
             let error = now.err().unwrap_or_else(|| CliError::failed(format!("VM {vm} does not run")));
             return Err(error.remedy(format!("see why: scpctl explain {vm}")));
         }
 
-        tokio::time::sleep(FOLLOW).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -266,7 +264,7 @@ pub async fn log(vm: &str, follow: bool, bytes: Option<u64>, app: &App) -> Resul
 
     let query = v1::ConsoleLogQuery::default();
     loop {
-        tokio::time::sleep(FOLLOW).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let now = match client.console_log(&id, &query).await.map_err(CliError::from) {
             Ok(now) => now,
             // Keep polling: the VM's node may have failed, and the log continues once the VM restarts elsewhere.

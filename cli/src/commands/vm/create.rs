@@ -128,7 +128,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
     let mut base = request(order, app.project(), app.out)?;
     super::addresses::assign(&mut base.ports, &order.address, app).await?;
 
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     for number in 1..=order.count {
         let name = if order.count == 1 { order.name.clone() } else { format!("{}-{number}", order.name) };
         // The client chooses the ID, so that a retry after a lost response creates the same VM.
@@ -140,9 +140,11 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
             Ok(vm) => {
                 app.out.talk(format!("VM {} is created ({}).", vm.name, vm.id));
                 print_hostname(&vm.name, app.out);
-                made.push(vm);
+                created.push(vm);
             }
-            Err(error) => return Err(ended_at(&name, order.count, error.into(), &made, app.out)),
+            Err(error) => {
+                return Err(report_partial_failure(&name, order.count, error.into(), &created, app.out));
+            }
         }
     }
 
@@ -156,35 +158,36 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
 
     if app.global.wait {
         let target = if order.stopped { wait::Goal::Stopped } else { wait::Goal::Running };
-        for vm in &mut made {
+        for vm in &mut created {
             *vm = wait::vm(app, client, &vm.id, target).await?.expect("a VM that reached its phase is there");
         }
-    } else if let [vm] = made.as_slice() {
-        app.out.talk(match order.stopped {
-            true => format!("It stays stopped until: scpctl vm start {}", vm.name),
-            false => format!("It is starting; see it with: scpctl vm show {}", vm.name),
-        });
+    } else if let [vm] = created.as_slice() {
+        if order.stopped {
+            app.out.talk(format!("It stays stopped until: scpctl vm start {}", vm.name));
+        } else {
+            app.out.talk(format!("It is starting; see it with: scpctl vm show {}", vm.name));
+        }
     }
 
-    match made.as_slice() {
+    match created.as_slice() {
         [vm] => app.out.data(vm, show),
         many => app.out.data(&many, |vms| rows(vms)),
     }
 }
 
 /// Builds the error for a failure partway through creating several VMs, and prints the VMs that were already created.
-fn ended_at(name: &str, count: u16, error: CliError, made: &[v1::Vm], out: Out) -> CliError {
-    if made.is_empty() {
+fn report_partial_failure(name: &str, count: u16, error: CliError, created: &[v1::Vm], out: Out) -> CliError {
+    if created.is_empty() {
         return error;
     }
-    if let Err(error) = out.data(&made, |vms| rows(vms)) {
+    if let Err(error) = out.data(&created, |vms| rows(vms)) {
         return error;
     }
 
-    let rest = usize::from(count) - made.len();
+    let rest = usize::from(count) - created.len();
     error.because(format!(
         "{} of {count} are made and stay; {name} and what comes after it are not ({rest})",
-        made.len()
+        created.len()
     ))
 }
 
@@ -199,7 +202,9 @@ fn print_hostname(name: &str, out: Out) {
 }
 
 fn request(order: &Create, project: Option<String>, out: Out) -> Result<v1::VmCreate> {
-    order.keypair.iter().try_for_each(|name| is_name_of_keypair(name))?;
+    for name in &order.keypair {
+        check_keypair_name(name)?;
+    }
 
     let password_file = order.root_password_file.as_deref();
     if [order.user_data.as_deref(), password_file].iter().all(|file| *file == Some(Path::new("-"))) {
@@ -262,7 +267,7 @@ fn ports(order: &Create) -> Vec<v1::VmPort> {
 
 /// Refuses a public key, or its file name, where the name of a keypair is expected. Users who know ssh make
 /// this mistake.
-fn is_name_of_keypair(text: &str) -> Result<()> {
+fn check_keypair_name(text: &str) -> Result<()> {
     let path = Path::new(text);
     if scp_model::Name::new(text).is_ok() || sshkey::read_public(path).is_err() {
         return Ok(());

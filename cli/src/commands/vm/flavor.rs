@@ -61,13 +61,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Label(order) => label::set(app, "flavors", None, order, show).await,
         Command::List(label) => {
-            let flavors = app
-                .all(
-                    label.of(v1::ListQuery::default()),
-                    |query| client.list_flavors(query),
-                    |flavor| &flavor.name,
-                )
-                .await?;
+            let query = label.of(v1::ListQuery::default());
+            let flavors = app.all(query, |query| client.list_flavors(query), |flavor| &flavor.name).await?;
             app.out.data(&flavors, |flavors| rows(flavors))
         }
         Command::Show { name } => {
@@ -76,14 +71,13 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Create { name, vcpus, memory, disk, nested_virtualisation } => {
             let disk = disk.mib_with_warning(app.out);
-            let flavor = client
-                .create_flavor(&v1::FlavorCreate {
-                    id: Some(uuid::Uuid::now_v7().to_string()),
-                    name: name.clone(),
-                    resources: v1::Resources { vcpus: *vcpus, memory_mib: *memory, disk_mib: disk },
-                    nested_virtualisation: nested_virtualisation.then_some(true),
-                })
-                .await?;
+            let order = v1::FlavorCreate {
+                id: Some(uuid::Uuid::now_v7().to_string()),
+                name: name.clone(),
+                resources: v1::Resources { vcpus: *vcpus, memory_mib: *memory, disk_mib: disk },
+                nested_virtualisation: nested_virtualisation.then_some(true),
+            };
+            let flavor = client.create_flavor(&order).await?;
             app.out.data(&flavor, show)
         }
         Command::Delete { name } => {

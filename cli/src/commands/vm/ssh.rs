@@ -62,8 +62,10 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
-    let (user, name) =
-        args.vm.rsplit_once('@').map_or((None, args.vm.as_str()), |(user, vm)| (Some(user), vm));
+    let (user, name) = match args.vm.rsplit_once('@') {
+        Some((user, name)) => (Some(user), name),
+        None => (None, args.vm.as_str()),
+    };
     let client = app.client().await?;
     if args.proxy {
         return relay(connect_with_retries(name, args.port, app).await?).await;
@@ -73,7 +75,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let program = std::env::current_exe()
         .map_err(|error| CliError::failed(format!("the path of scpctl cannot be determined: {error}")))?;
     let mut ssh = Command::new("ssh");
-    ssh.arg("-o").arg(format!("ProxyCommand={}", proxy(&program.to_string_lossy(), app, &vm, args.port)));
+    ssh.arg("-o")
+        .arg(format!("ProxyCommand={}", proxy_command(&program.to_string_lossy(), app, &vm, args.port)));
     // Remember host keys by ID, because a name may be reused for another VM with another key.
     ssh.arg("-o").arg(format!("HostKeyAlias={}", vm.id)).args(["-o", "StrictHostKeyChecking=accept-new"]);
 
@@ -129,12 +132,14 @@ fn image_user(vm: &Vm) -> Option<&'static str> {
 }
 
 /// Builds ssh's `ProxyCommand`, which runs `scpctl` again with the options of this invocation.
-fn proxy(program: &str, app: &App, vm: &Vm, port: u16) -> String {
+fn proxy_command(program: &str, app: &App, vm: &Vm, port: u16) -> String {
     let global = &app.global;
     let mut words = vec![program.to_owned(), "--quiet".into(), format!("--timeout={}", global.timeout)];
     let socket = global.socket.as_ref().map(|path| path.display().to_string());
     for (option, value) in [("--node", &global.node), ("--context", &global.context), ("--socket", &socket)] {
-        words.extend(value.iter().flat_map(|value| [option.to_owned(), value.clone()]));
+        if let Some(value) = value {
+            words.extend([option.to_owned(), value.clone()]);
+        }
     }
 
     words.extend(["vm", "ssh", "--proxy", "--port"].map(str::to_owned));

@@ -67,10 +67,10 @@ pub async fn download(
 
     match item {
         Item::Image(source) if source.is_iso || source.format == v1::ImageFormat::Qcow2 => {
-            image(source, parts, &scratch.join(OUTPUT), app).await
+            download_image(source, parts, &scratch.join(OUTPUT), app).await
         }
         Item::Image(source) => {
-            image(source, parts, &raw, app).await?;
+            download_image(source, parts, &raw, app).await?;
             convert(scratch).await
         }
         Item::Volume(_) => convert(scratch).await,
@@ -114,7 +114,7 @@ async fn convert(scratch: &Path) -> Result<()> {
     if output.status.success() { Ok(()) } else { Err(QEMU_IMG.failure(&output)) }
 }
 
-async fn image(image: &v1::Image, parts: &Path, to: &Path, app: &App) -> Result<()> {
+async fn download_image(image: &v1::Image, parts: &Path, to: &Path, app: &App) -> Result<()> {
     let failed = |error: io::Error| CliError::file(parts, &error);
     if image.in_replicas {
         let mut file = Partial::open(partial::path(parts, &[&image.id])).map_err(failed)?;
@@ -127,18 +127,23 @@ async fn image(image: &v1::Image, parts: &Path, to: &Path, app: &App) -> Result<
 
     let mut file = Partial::open(partial::path(parts, &[&image.digest])).map_err(failed)?;
     let client = app.with_slow_deadline(app.client().await?.clone());
-    let piece = async |digest: &str| {
+    let fetch_piece = async |digest: &str| {
         let bytes = client.image_piece(&image.id, digest).await?;
-        match checksums::of_bytes(&bytes) == digest {
-            true => Ok(bytes),
-            false => Err(CliError::failed(format!("a piece of image {} arrived damaged", image.name))),
+        if checksums::of_bytes(&bytes) != digest {
+            return Err(CliError::failed(format!("a piece of image {} arrived damaged", image.name)));
         }
+        Ok(bytes)
     };
 
-    let manifest = piece(&image.manifest).await?;
+    // The manifest lists the 32-byte digests of the image's pieces, in order.
+    let manifest = fetch_piece(&image.manifest).await?;
+    let (digests, _) = manifest.as_chunks::<32>();
+    let pieces_done = file.offset.div_ceil(CHUNK_BYTES) as usize;
+
     let bar = checksums::progress(app.out, image.size_bytes);
-    for digest in manifest.as_chunks::<32>().0.iter().skip(file.offset.div_ceil(CHUNK_BYTES) as usize) {
-        file.append(&piece(&HEXLOWER.encode(digest)).await?).map_err(failed)?;
+    for digest in digests.iter().skip(pieces_done) {
+        let piece = fetch_piece(&HEXLOWER.encode(digest)).await?;
+        file.append(&piece).map_err(failed)?;
         bar.set_position(file.offset);
     }
     bar.finish_and_clear();

@@ -51,7 +51,8 @@ impl Partial {
         let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
         file.set_len(offset)?;
         let mut partial = Self { path, file, offset, saved_at: Instant::now() };
-        partial.save().map(|()| partial)
+        partial.save()?;
+        Ok(partial)
     }
 
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -100,9 +101,8 @@ impl Snapshots {
 
     /// Forgets a snapshot, and removes its partial downloads.
     pub fn forget(&mut self, id: &str, dir: &Path) {
-        for volume in
-            self.taken.extract_if(.., |snapshot| snapshot.id == id).flat_map(|snapshot| snapshot.volumes)
-        {
+        let forgotten = self.taken.extract_if(.., |snapshot| snapshot.id == id);
+        for volume in forgotten.flat_map(|snapshot| snapshot.volumes) {
             // Ignore a missing file, because the download may not have started.
             let _ = fs::remove_file(path(dir, &[id, &volume]));
         }
@@ -127,16 +127,14 @@ impl Snapshots {
             return Ok(Vec::new());
         };
 
-        let download = download.and_then(|download| running(download).ok());
-        self.operation.take_if(|_| download.is_none());
+        let download = download.and_then(|download| require_running(download).ok());
+        if download.is_none() {
+            self.operation = None;
+        }
 
         let kept = download.map(|download| download.snapshots).unwrap_or_default();
-        Ok(self
-            .taken
-            .iter()
-            .filter(|snapshot| kept.iter().all(|kept| kept.id != snapshot.id))
-            .cloned()
-            .collect())
+        let lost = self.taken.iter().filter(|snapshot| kept.iter().all(|kept| kept.id != snapshot.id));
+        Ok(lost.cloned().collect())
     }
 
     /// Starts the operation that owns the export's snapshots. It adopts those left by an interrupted export.
@@ -160,19 +158,23 @@ impl Snapshots {
         };
 
         let interrupted = self.operation.replace(id.clone());
-        let mut pause = None;
+        let mut last_pause = None;
         let download = loop {
-            sleep(*pause.insert(READY_POLL.after(pause))).await;
-            let download = running(client.renew_export_download(project, &id).await?)?;
+            let pause = READY_POLL.after(last_pause);
+            last_pause = Some(pause);
+            sleep(pause).await;
+
+            let download = require_running(client.renew_export_download(project, &id).await?)?;
             if download.is_ready {
                 break download;
             }
         };
 
-        download.operation.report.notes.into_iter().for_each(|note| app.out.talk(note));
-        self.taken.extend(
-            download.snapshots.into_iter().filter(|snapshot| !request.resumes.contains(&snapshot.id)),
-        );
+        for note in download.operation.report.notes {
+            app.out.talk(note);
+        }
+        let is_new = |snapshot: &v1::ExportSnapshot| !request.resumes.contains(&snapshot.id);
+        self.taken.extend(download.snapshots.into_iter().filter(is_new));
 
         if let Some(id) = interrupted {
             // Ignore a failure to cancel: the operation expires anyway, because its lease is not renewed.
@@ -187,7 +189,7 @@ impl Snapshots {
         let Some(id) = &self.operation else { return Ok(()) };
         match app.client().await?.renew_export_download(project, id).await {
             Ok(download) if download.operation.phase == v1::OperationPhase::Cancelled => {
-                running(download).map(drop)
+                require_running(download).map(drop)
             }
             Ok(_) | Err(_) => Ok(()),
         }
@@ -221,18 +223,17 @@ impl Snapshots {
         let missing: BTreeSet<&String> =
             missing.iter().filter_map(|item| Some(&volume_of(*item)?.id)).collect();
         let is_needed = |snapshot: &v1::ExportSnapshot| {
-            snapshot.volumes.iter().any(|volume| missing.contains(volume))
-                && snapshot
-                    .volumes
-                    .iter()
-                    .any(|volume| path(dir, &[&snapshot.id, volume]).with_extension(CURSOR).exists())
+            let is_started =
+                |volume: &String| path(dir, &[&snapshot.id, volume]).with_extension(CURSOR).exists();
+            let is_unfinished = snapshot.volumes.iter().any(|volume| missing.contains(volume));
+            is_unfinished && snapshot.volumes.iter().any(is_started)
         };
         self.taken.retain(is_needed);
     }
 }
 
 /// Fails if the download's operation has ended.
-fn running(download: v1::ExportDownload) -> Result<v1::ExportDownload> {
+fn require_running(download: v1::ExportDownload) -> Result<v1::ExportDownload> {
     if download.operation.phase == v1::OperationPhase::Running {
         return Ok(download);
     }
@@ -248,7 +249,7 @@ pub async fn renew(project: &str, operation: Option<String>, app: &App) -> Resul
     loop {
         sleep(RENEW_INTERVAL).await;
         if let Ok(download) = app.client().await?.renew_export_download(project, &id).await {
-            running(download)?;
+            require_running(download)?;
         }
     }
 }

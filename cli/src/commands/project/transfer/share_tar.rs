@@ -16,10 +16,12 @@ pub const E2FSCK: Tool = Tool { program: "e2fsck", package: "e2fsprogs" };
 pub const DEBUGFS: Tool = Tool { program: "debugfs", package: "e2fsprogs" };
 /// The directory of a share's file system that its clients see.
 const EXPORTED: &str = "files";
+const LONG_NAME_BYTES_MAX: u64 = 1 << 16;
 
 /// Reads the file system in `scratch/disk` without mounting it, so that it needs no privileges.
 pub fn write(scratch: &Path, disk: &str, output: &File) -> Result<()> {
-    // The copy was taken while the file system was mounted, so replay its journal.
+    // The copy was taken while the file system was mounted, so replay its journal. Exit codes up to 3 mean
+    // that no error is left.
     let checked = E2FSCK.run(&["-f", "-p", disk], scratch)?;
     if !matches!(checked.status.code(), Some(0..=3)) {
         return Err(E2FSCK.failure(&checked));
@@ -73,6 +75,7 @@ fn append_tree(archive: &mut tar::Builder<impl Write>, root: &Path) -> io::Resul
             archive.append_data(&mut header, name, io::empty())?;
         }
 
+        // Sort in reverse, so that the children leave the stack in alphabetical order.
         let mut children =
             fs::read_dir(&path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
         children.sort_by(|a, b| b.cmp(a));
@@ -101,20 +104,28 @@ pub fn remove_tree(root: &Path) -> io::Result<()> {
 /// Refuses an archive with entries that no export writes. The archive is unpacked only in a sandbox of the
 /// city, which can access nothing but the share.
 pub fn check(file: &File) -> io::Result<()> {
+    check_entry_types(file)?;
+    check_paths(file)
+}
+
+fn check_entry_types(file: &File) -> io::Result<()> {
     let mut archive = tar::Archive::new(file);
     // Read raw entries and limit long names, because the library would hold a name of any size in memory.
     for entry in archive.entries_with_seek()?.raw(true) {
         let entry = entry?;
         let kind = entry.header().entry_type();
-        let is_name =
-            matches!(kind, EntryType::GNULongName | EntryType::GNULongLink) && entry.size() <= 1 << 16;
+        let is_name = matches!(kind, EntryType::GNULongName | EntryType::GNULongLink)
+            && entry.size() <= LONG_NAME_BYTES_MAX;
         if !is_name && !matches!(kind, EntryType::Regular | EntryType::Directory | EntryType::Symlink) {
             let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
             return Err(io::Error::other(format!("{name} is not a file, a directory or a symbolic link")));
         }
     }
 
-    let mut file = archive.into_inner();
+    Ok(())
+}
+
+fn check_paths(mut file: &File) -> io::Result<()> {
     io::Seek::rewind(&mut file)?;
 
     for entry in tar::Archive::new(file).entries_with_seek()? {

@@ -58,7 +58,7 @@ pub fn run(args: &Args, app: &App) -> Result<()> {
     let folder = if may_be_folder { Some(advisor::list_folder(&args.package)?) } else { None };
     let survey = match folder.filter(|folder| folder.is_collection || args.folder.is_some()) {
         Some(folder) => {
-            let survey = survey(args, &folder.members, app)?;
+            let survey = analyse_folder(args, &folder.members, app)?;
             app.out.data(&survey, Survey::to_text)?;
             survey
         }
@@ -82,7 +82,7 @@ pub fn run(args: &Args, app: &App) -> Result<()> {
 }
 
 /// Analyses all packages of a folder. One that cannot be read does not stop the others.
-fn survey(args: &Args, members: &[FoundPackage], app: &App) -> Result<Survey> {
+fn analyse_folder(args: &Args, members: &[FoundPackage], app: &App) -> Result<Survey> {
     if args.dump.is_some() {
         return Err(CliError::usage("a folder of packages takes no dump")
             .remedy("put each dump beside its package, as NAME.sql or NAME.sql.gz"));
@@ -134,7 +134,9 @@ fn analyse(args: &Args, member: &FoundPackage, app: &App) -> Result<(Prepared, A
 
     let mut prepared = scp_formats::prepare(&request)?.with_compose(None)?;
     prepared.default_name = prepared.default_name.take().or_else(|| member.latin_name());
-    prepared.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
+    for warning in &prepared.warnings {
+        app.out.talk(format!("warning: {warning}"));
+    }
 
     let dump = member.dump.as_deref().map(scan).transpose()?;
     let analysis = prepared.analyse(dump.as_ref()).map_err(|error| match error.kind {
@@ -164,12 +166,16 @@ fn scan(path: &Path) -> Result<Dump> {
         return Err(CliError::file(path, &error).remedy("check the disk that holds the dump"));
     }
 
-    scanned.map_err(|error| match error {
+    scanned.map_err(|error| explain_dump_error(error, path, &name))
+}
+
+fn explain_dump_error(error: DumpError, path: &Path, name: &str) -> CliError {
+    match error {
         DumpError::Read(error) if error.raw_os_error().is_some() => CliError::file(path, &error),
         DumpError::Read(error) => CliError::failed(format!("{name} is truncated or damaged: {error}"))
             .remedy("copy or create it again"),
         DumpError::Packed { format, unpack } => CliError::usage(format!("{name} is a {format} archive"))
-            .remedy(format!("unpack it first: {unpack} {} > dump.sql", quoted(&name))),
+            .remedy(format!("unpack it first: {unpack} {} > dump.sql", quoted(name))),
         DumpError::SeveralFiles(names) => {
             CliError::usage(format!("{name} holds {} files, not one dump", names.len()))
                 .remedy("unpack it, and name the dump")
@@ -180,7 +186,7 @@ fn scan(path: &Path) -> Result<Dump> {
             .because(why)
             .remedy("create the dump with pg_dump --format=plain"),
         other => CliError::failed(format!("{name} cannot be read: {other:?}")),
-    })
+    }
 }
 
 fn write_plan(
@@ -196,7 +202,9 @@ fn write_plan(
         app.out.talk("warning: deploy.sh imports no dump, because it came from standard input");
     }
 
-    let plan = Plan::new(analysis, &absolute(&member.package)?, dump.map(absolute).transpose()?.as_deref());
+    let package = absolute(&member.package)?;
+    let dump = dump.map(absolute).transpose()?;
+    let plan = Plan::new(analysis, &package, dump.as_deref());
     fs::create_dir_all(directory).map_err(|error| CliError::file(directory, &error))?;
 
     // Create the files as private, because they may hold the package's secrets.

@@ -1,7 +1,8 @@
 //! The files that an application has written: `scpctl app diff`, `app files` and `app mode`.
 
 use std::{
-    io::Seek,
+    fs::File,
+    io::{self, Seek},
     path::{Path, PathBuf},
 };
 
@@ -86,7 +87,9 @@ enum Mode {
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Diff(Named { name }) => {
-            app.out.data(&changes(&find(name, app).await?, app).await?, |all| rows(all))
+            let application = find(name, app).await?;
+            let written = changes(&application, app).await?;
+            app.out.data(&written, |written| rows(written))
         }
         Command::Files(Files::Get { name, path, local }) => {
             get(&find(name, app).await?, path, local.as_deref(), app).await
@@ -106,37 +109,37 @@ fn rows(changes: &[FileChange]) -> String {
     table(["CHANGE", "FILES", "SIZE", "PATH"], changes.iter().map(row))
 }
 
-pub async fn changes(found: &Application, app: &App) -> Result<Vec<FileChange>> {
-    if found.spec.persistent_share.is_none() {
+pub async fn changes(application: &Application, app: &App) -> Result<Vec<FileChange>> {
+    if application.spec.persistent_share.is_none() {
         return Err(CliError::usage(format!(
             "{} is not persistent, so only its shared directories last",
-            found.name
+            application.name
         ))
-        .remedy(format!("to keep all that it writes: scpctl app mode {} persistent", found.name)));
+        .remedy(format!("to keep all that it writes: scpctl app mode {} persistent", application.name)));
     }
 
     let mut json = Vec::new();
     let script = format!("cat {CHANGES_FILE}");
-    Pipe::open(app, app.client().await?, &found.id, &script).await?.receive(&mut json).await?;
+    Pipe::open(app, app.client().await?, &application.id, &script).await?.receive(&mut json).await?;
     serde_json::from_slice(&json)
         .map_err(|error| CliError::failed(format!("the list of changes is damaged: {error}")))
 }
 
 /// Fails if mounting a share at `path` would hide files that a persistent application has written there.
-pub async fn check_nothing_is_hidden(found: &Application, path: &str, app: &App) -> Result<()> {
-    if found.spec.persistent_share.is_none() || found.spec.release.is_none() {
+pub async fn check_nothing_is_hidden(application: &Application, path: &str, app: &App) -> Result<()> {
+    if application.spec.persistent_share.is_none() || application.spec.release.is_none() {
         return Ok(());
     }
 
     let overlaps = |change: &FileChange| {
         let written = Path::new(change.path.trim_end_matches('*'));
-        change.files > 0
-            && (written.starts_with(path)
-                || change.path.ends_with('/') && Path::new(path).starts_with(written))
+        let is_below_share = written.starts_with(path);
+        let contains_share = change.path.ends_with('/') && Path::new(path).starts_with(written);
+        change.files > 0 && (is_below_share || contains_share)
     };
-    let Some(written) = changes(found, app).await?.into_iter().find(overlaps) else { return Ok(()) };
+    let Some(written) = changes(application, app).await?.into_iter().find(overlaps) else { return Ok(()) };
 
-    let name = &found.name;
+    let name = &application.name;
     let quoted = quoted(path);
     Err(CliError::usage(format!("the share would hide files that {name} has written: {}", written.path)).remedy(format!(
         "mount it at another path and move them there with scpctl app run {name}, or copy them out first: \
@@ -156,9 +159,9 @@ fn split(path: &Path) -> Result<(String, String)> {
     }
 }
 
-async fn get(found: &Application, path: &Path, local: Option<&Path>, app: &App) -> Result<()> {
+async fn get(application: &Application, path: &Path, local: Option<&Path>, app: &App) -> Result<()> {
     let (dir, name) = split(path)?;
-    let local = local.unwrap_or(Path::new(if name == "." { &found.name } else { &name }));
+    let local = local.unwrap_or(Path::new(if name == "." { &application.name } else { &name }));
     if local.symlink_metadata().is_ok() {
         return Err(
             CliError::usage(format!("{} exists", files::shown(local))).remedy("add a path that does not")
@@ -172,22 +175,27 @@ async fn get(found: &Application, path: &Path, local: Option<&Path>, app: &App) 
     // without `pipefail`, which some shells lack.
     let script =
         format!("cd {dir} && {{ tar -cf - {member} || : >/tmp/failed; }} | cat && [ ! -e /tmp/failed ]");
-    let missing =
-        quoted(&format!("No such file or directory. To list its files: scpctl app diff {}", found.name));
+    let missing = quoted(&format!(
+        "No such file or directory. To list its files: scpctl app diff {}",
+        application.name
+    ));
     let script = format!("[ -d {dir} ] || {{ echo {missing} >&2; exit 1; }}; {script}");
-    Pipe::open(app, app.client().await?, &found.id, &script).await?.receive(&mut archive).await?;
+    Pipe::open(app, app.client().await?, &application.id, &script).await?.receive(&mut archive).await?;
 
-    let mut unpack = || {
-        let scratch = tempfile::tempdir_in(std::path::absolute(local)?.parent().unwrap_or(Path::new("/")))?;
-        let root = scratch.path().join("root");
-        archive.rewind()?;
-        tar::Archive::new(&archive).unpack(&root)?;
-        std::fs::rename(if name == "." { root } else { root.join(&name) }, local)
-    };
-
-    unpack().map_err(|error| CliError::file(local, &error))?;
+    unpack(archive.as_file(), &name, local).map_err(|error| CliError::file(local, &error))?;
     app.out.talk(format!("Copied to {}.", files::shown(local)));
     Ok(())
+}
+
+/// Unpacks the archive next to `local`, and then moves its entry `name` there.
+fn unpack(mut archive: &File, name: &str, local: &Path) -> io::Result<()> {
+    let scratch = tempfile::tempdir_in(std::path::absolute(local)?.parent().unwrap_or(Path::new("/")))?;
+    let root = scratch.path().join("root");
+    archive.rewind()?;
+    tar::Archive::new(archive).unpack(&root)?;
+
+    let entry = if name == "." { root } else { root.join(name) };
+    std::fs::rename(entry, local)
 }
 
 #[derive(Clone, Copy)]
@@ -196,17 +204,24 @@ enum Existing {
     Replace,
 }
 
-async fn put(found: &Application, local: &Path, path: &Path, existing: Existing, app: &App) -> Result<()> {
+async fn put(
+    application: &Application,
+    local: &Path,
+    path: &Path,
+    existing: Existing,
+    app: &App,
+) -> Result<()> {
     let (dir, name) = split(path)?;
     let archive = temporary_file()?;
     let pack = || {
         let mut builder = tar::Builder::new(archive.as_file());
         builder.follow_symlinks(false);
         let local = local.canonicalize()?;
-        match local.is_dir() {
-            true => builder.append_dir_all(&name, local),
-            false => builder.append_path_with_name(local, &name),
-        }?;
+        if local.is_dir() {
+            builder.append_dir_all(&name, local)?;
+        } else {
+            builder.append_path_with_name(local, &name)?;
+        }
         builder.into_inner()?.metadata()
     };
     let size_bytes = pack().map_err(|error| CliError::file(local, &error))?.len();
@@ -221,7 +236,7 @@ async fn put(found: &Application, local: &Path, path: &Path, existing: Existing,
 
     let lost = quoted(&format!(
         "that path is on no share, so its files would be lost: scpctl app show {}",
-        found.name
+        application.name
     ));
 
     let (keep, hint) = match existing {
@@ -240,17 +255,17 @@ async fn put(found: &Application, local: &Path, path: &Path, existing: Existing,
         "{{ {is_lasting}; }} || {{ echo {lost} >&2; exit 1; }}; owner=$(stat -L -c %u:%g \"$at\"); \
          mkdir -p {dir} && cd {dir} || exit; head -c {size_bytes} | tar -xo {keep} -f - {hint} && {{ {give}; }}"
     );
-    Pipe::open(app, app.client().await?, &found.id, &script).await?.send(archive.path()).await?;
-    app.out.talk(format!("Copied {} to {}.", files::shown(local), found.name));
+    Pipe::open(app, app.client().await?, &application.id, &script).await?.send(archive.path()).await?;
+    app.out.talk(format!("Copied {} to {}.", files::shown(local), application.name));
     Ok(())
 }
 
 async fn convert(args: &ModeArgs, app: &App) -> Result<()> {
-    let found = find(&args.name, app).await?;
-    let name = &found.name;
-    let spec = &found.spec;
+    let application = find(&args.name, app).await?;
+    let name = &application.name;
+    let spec = &application.spec;
     let share = match (args.mode, &spec.persistent_share) {
-        (Mode::Persistent, Some(_)) | (Mode::Disposable, None) => return app.out.data(&found, show),
+        (Mode::Persistent, Some(_)) | (Mode::Disposable, None) => return app.out.data(&application, show),
         (Mode::Persistent, None) => {
             let question = format!(
                 "{name} restarts as one instance. Files that its instances have written outside shared directories are lost, \
@@ -258,14 +273,14 @@ async fn convert(args: &ModeArgs, app: &App) -> Result<()> {
             );
             terminal::confirm(&question, args.yes)?;
 
-            let owner = scp_workflow::push::share_owner(&found, app).await?;
+            let owner = scp_workflow::push::share_owner(&application, app).await?;
             let size_mib = args.share_size.unwrap_or(persistent_share_mib(&spec.program, 0, 0));
             scp_workflow::push::create_shares(&owner, [owner.own_share()].into(), Some(size_mib), app)
                 .await?;
             owner.own_share()
         }
         (Mode::Disposable, Some(share)) => {
-            let written = if args.yes { Vec::new() } else { changes(&found, app).await? };
+            let written = if args.yes { Vec::new() } else { changes(&application, app).await? };
             if !written.is_empty() {
                 app.out.talk(rows(&written).trim_end());
                 app.out

@@ -121,7 +121,7 @@ async fn set(args: &Args, app: &App) -> Result<()> {
         trusted_proxies: args
             .trusted_proxy
             .as_ref()
-            .map(|all| all.iter().filter(|proxy| !proxy.is_empty()).cloned().collect()),
+            .map(|proxies| proxies.iter().filter(|proxy| !proxy.is_empty()).cloned().collect()),
         address: args.address.clone(),
         mail_relay: match args.mail_relay.as_deref() {
             Some("-") => Some(read("-")?.trim().into()),
@@ -165,10 +165,10 @@ fn mail_oauth(args: &Args) -> Result<Option<scp_client::v1::MailOauth>> {
 
 pub(super) async fn changed(change: &AppSettingsChange, app: &App) -> Result<AppSettings> {
     let client = app.client().await?;
-    Ok(match *change == AppSettingsChange::default() {
-        true => client.app_settings().await?,
-        false => client.change_app_settings(change).await?,
-    })
+    if *change == AppSettingsChange::default() {
+        return Ok(client.app_settings().await?);
+    }
+    Ok(client.change_app_settings(change).await?)
 }
 
 fn show(settings: &AppSettings) -> String {
@@ -214,13 +214,11 @@ fn show(settings: &AppSettings) -> String {
 
 pub async fn authority(is_for_browsers: bool, domains: &[String], app: &App) -> Result<()> {
     let client = app.client().await?;
-    let pem = match is_for_browsers {
-        true => client.browser_authority(domains).await?,
-        false => {
-            app.out
-                .talk("This CA can vouch for any site. For browsers and PCs use: scpctl app ca --browsers");
-            client.router_authority().await?
-        }
+    let pem = if is_for_browsers {
+        client.browser_authority(domains).await?
+    } else {
+        app.out.talk("This CA can vouch for any site. For browsers and PCs use: scpctl app ca --browsers");
+        client.router_authority().await?
     };
     app.out.data(&String::from_utf8_lossy(&pem).into_owned(), Clone::clone)
 }

@@ -62,11 +62,13 @@ pub(super) async fn restore(
         ));
     }
 
-    let known = spec.backup.as_ref().and_then(|backup| backup.aside.last());
-    let aside = match (aside, known) {
+    // If `aside` is given without a time, it means the latest one.
+    let latest_aside = spec.backup.as_ref().and_then(|backup| backup.aside.last());
+    let aside = match (aside, latest_aside) {
+        (None, _) => None,
+        (Some(Some(time)), _) => Some(time),
+        (Some(None), Some(latest)) => Some(latest.at),
         (Some(None), None) => return Err(CliError::failed(format!("nothing of {name} was set aside"))),
-        (Some(None), Some(last)) => Some(last.at),
-        (aside, _) => aside.flatten(),
     };
 
     let id = uuid::Uuid::now_v7().to_string();

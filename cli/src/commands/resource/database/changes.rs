@@ -140,9 +140,11 @@ impl Changed {
                 name
             }
             Self::Extension { name, extension, remove } => {
-                let named = Some(extension.clone());
-                (change.extension, change.without_extension) =
-                    if *remove { (None, named) } else { (named, None) };
+                if *remove {
+                    change.without_extension = Some(extension.clone());
+                } else {
+                    change.extension = Some(extension.clone());
+                }
                 name
             }
             Self::AddDatabase { name, database } => {

@@ -71,20 +71,26 @@ pub fn open(path: &Path) -> Result<(Dump, Option<NamedTempFile>)> {
 /// `None` if only that program can find it.
 async fn with_password(name: &str, request: DatabaseLogin, app: &App) -> Result<(DatabaseLogin, Login)> {
     let login = Login::new(&request, &super::find(name, app).await?);
+    let password = find_password(&login, app)?;
+    Ok((DatabaseLogin { name: login.id.clone(), password, ..request }, login))
+}
+
+fn find_password(login: &Login, app: &App) -> Result<Option<String>> {
     let is_postgres = login.engine == Engine::Postgres;
-    let file = std::env::var_os("PGPASSFILE")
+    let variable = if is_postgres { "PGPASSWORD" } else { "MYSQL_PWD" };
+    if let Ok(password) = std::env::var(variable) {
+        return Ok(Some(password));
+    }
+
+    let pgpass = std::env::var_os("PGPASSFILE")
         .map(PathBuf::from)
         .or_else(|| Some(std::env::home_dir()?.join(".pgpass")));
-    let password = match std::env::var(if is_postgres { "PGPASSWORD" } else { "MYSQL_PWD" }) {
-        Ok(password) => Some(password),
-        Err(_)
-            if is_postgres && file.is_some_and(|file| file.exists()) || File::open("/dev/tty").is_err() =>
-        {
-            None
-        }
-        Err(_) => Some(terminal::password(&format!("Password of {}", login.user), None, app.out)?),
-    };
-    Ok((DatabaseLogin { name: login.id.clone(), password, ..request }, login))
+    let uses_pgpass = is_postgres && pgpass.is_some_and(|file| file.exists());
+    if uses_pgpass || File::open("/dev/tty").is_err() {
+        return Ok(None);
+    }
+
+    terminal::password(&format!("Password of {}", login.user), None, app.out).map(Some)
 }
 
 pub async fn import(args: &Import, app: &App) -> Result<()> {
@@ -108,9 +114,10 @@ pub async fn import(args: &Import, app: &App) -> Result<()> {
 
     let is_direct = args.direct || into.password.is_none();
     let request = Request::DumpImport(DumpImport { into, dump });
-    let outcome: Outcome = match is_direct {
-        true => workflow::run_here(&request, app).await?,
-        false => workflow::perform(request, login.project, app).await?,
+    let outcome: Outcome = if is_direct {
+        workflow::run_here(&request, app).await?
+    } else {
+        workflow::perform(request, login.project, app).await?
     };
     app.out.raw(outcome.printed.as_bytes())
 }
@@ -129,9 +136,10 @@ pub async fn export(args: &Export, app: &App) -> Result<()> {
     let is_direct = args.direct || from.password.is_none();
     let written = workflow::write_file(file, async |part| {
         let request = Request::DumpExport(DumpExport { from, path: files::reference(part) });
-        let outcome: Outcome = match is_direct {
-            true => workflow::run_here(&request, app).await?,
-            false => workflow::perform(request, None, app).await?,
+        let outcome: Outcome = if is_direct {
+            workflow::run_here(&request, app).await?
+        } else {
+            workflow::perform(request, None, app).await?
         };
         let Some(stored) = outcome.file else { return Ok(()) };
         workflow::download(&stored, part, app).await

@@ -83,7 +83,9 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         statement.exported_by,
         statement.answered_at
     ));
-    statement.controller.iter().for_each(|controller| app.out.talk(format!("Controller: {controller}")));
+    if let Some(controller) = &statement.controller {
+        app.out.talk(format!("Controller: {controller}"));
+    }
     if authority.is_none() {
         app.out.talk("warning: its origin is not verified. For that, get that city's CA certificate, and add --ca FILE");
     }
@@ -102,9 +104,13 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 
     if !args.dry_run {
         let import = Import::prepare(args, &export, &mut report, app).await?;
-        if let Err(mut error) = import.all(&mut report.differences).await {
-            report.differences.iter().for_each(|difference| app.out.talk(format!("differs: {difference}")));
-            error.why.extend(error.remedy.take());
+        if let Err(mut error) = import.perform(&mut report.differences).await {
+            for difference in &report.differences {
+                app.out.talk(format!("differs: {difference}"));
+            }
+            if let Some(remedy) = error.remedy.take() {
+                error.why.push(remedy);
+            }
             return Err(error
                 .remedy("repeat this command, which continues; --without KIND/NAME leaves an object out"));
         }
@@ -113,12 +119,14 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         app.out.talk(format!("The project {} is imported, with {differences}.", report.project));
     }
 
-    app.out.data(&report, |report| {
-        let lacking = report.not_exported.iter().map(|missing| format!("not exported: {}\n", clean(missing)));
-        lacking
-            .chain(report.differences.iter().map(|difference| format!("differs: {}\n", clean(difference))))
-            .collect()
-    })
+    app.out.data(&report, render)
+}
+
+fn render(report: &Report) -> String {
+    let not_exported =
+        report.not_exported.iter().map(|missing| format!("not exported: {}\n", clean(missing)));
+    let differences = report.differences.iter().map(|difference| format!("differs: {}\n", clean(difference)));
+    not_exported.chain(differences).collect()
 }
 
 struct Import<'a> {
@@ -135,12 +143,12 @@ struct Import<'a> {
 
 impl Import<'_> {
     fn request(&self) -> ProjectImport {
-        let size = |volume: &v1::Resource<v1::Volume>| {
-            (
-                volume.name.clone(),
-                share_tar::share_size_mib(self.export.size_bytes(Item::Share(volume)), volume.spec.size_mib),
-            )
-        };
+        let mut share_sizes_mib = BTreeMap::new();
+        for share in &self.source.shares {
+            let archive_bytes = self.export.size_bytes(Item::Share(share));
+            let size_mib = share_tar::share_size_mib(archive_bytes, share.spec.size_mib);
+            share_sizes_mib.insert(share.name.clone(), size_mib);
+        }
 
         ProjectImport {
             project: self.project.id.clone(),
@@ -149,14 +157,14 @@ impl Import<'_> {
             mark: self.mark.into(),
             disks: BTreeMap::new(),
             files: BTreeMap::new(),
-            share_sizes_mib: self.source.shares.iter().map(size).collect(),
+            share_sizes_mib,
             keep_ids: self.is_other_city,
             grant_roles: self.args.grant_roles,
             stopped: self.args.stopped,
         }
     }
 
-    async fn all(&self, differences: &mut Vec<String>) -> Result<()> {
+    async fn perform(&self, differences: &mut Vec<String>) -> Result<()> {
         self.join_running().await?;
         let request = self.request();
         let imported = if self.args.direct { None } else { self.on_servers(&request).await? };

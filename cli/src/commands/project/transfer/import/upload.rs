@@ -66,9 +66,9 @@ impl Import<'_> {
 
         let about =
             v1::ImageUpload { name, project: Some(self.project.id.clone()), firmware, ..Default::default() };
-        Ok(image::send(self.app, &[FilePart::whole(&self.export.file(item)?)], &item.path(), &about)
-            .await?
-            .id)
+        let file = self.export.file(item)?;
+        let uploaded = image::send(self.app, &[FilePart::whole(&file)], &item.path(), &about).await?;
+        Ok(uploaded.id)
     }
 
     async fn upload_package(&self, item: Item<'_>, name: String) -> Result<String> {
@@ -89,9 +89,8 @@ impl Import<'_> {
         let phase = Some("running".into());
         let query = v1::ListQuery { project, phase, ..Default::default() };
         let running = collect(query, |query| self.client.list_operations(query)).await?;
-        if let Some(earlier) =
-            running.into_iter().find(|operation| operation.kind == OperationKind::ProjectImport.name())
-        {
+        let is_import = |operation: &v1::Operation| operation.kind == OperationKind::ProjectImport.name();
+        if let Some(earlier) = running.into_iter().find(is_import) {
             self.app.out.talk("Waiting for the import that is running already.");
             self.wait_for(earlier).await?;
         }
@@ -132,11 +131,15 @@ impl Import<'_> {
 
         let mut first_stored_at: Option<Instant> = None;
         for item in others {
-            match self.store(item).await {
+            let id = match self.store(item).await {
+                Ok(id) => id,
                 Err(error) if *error.code == *Code::NoRoom.text() => return decline(&error.what),
-                stored => request.files.insert(item.path(), stored?),
+                Err(error) => return Err(error),
             };
-            if first_stored_at.get_or_insert_with(Instant::now).elapsed() > FILES_KEPT {
+            request.files.insert(item.path(), id);
+
+            let oldest_age = first_stored_at.get_or_insert_with(Instant::now).elapsed();
+            if oldest_age > FILES_KEPT {
                 return decline(TOO_SLOW);
             }
         }
@@ -149,7 +152,8 @@ impl Import<'_> {
 
         let started =
             self.client.start_operation(&Request::ProjectImport(request), self.app.global.timeout).await?;
-        workflow::result(self.wait_for(started).await?.report.result).map(Some)
+        let ended = self.wait_for(started).await?;
+        workflow::result(ended.report.result).map(Some)
     }
 
     async fn store(&self, item: Item<'_>) -> Result<String> {

@@ -46,6 +46,8 @@ fn address(order: &EnsureInstance, host: u8) -> Ipv4Addr {
     let is_taken = |address: Ipv4Addr| {
         order.card.iter().flat_map(|card| &card.addresses).any(|own| own.subnet.contains(address.into()))
     };
+
+    // The bridge and the relay use the lower half of a prefix, which is a /25.
     let free = PREFIXES.into_iter().find(|prefix| !(0..128).any(|host| is_taken(at(prefix, host))));
     at(&free.unwrap_or(PREFIXES[0]), host)
 }
@@ -83,12 +85,16 @@ pub(crate) fn hosts(order: &EnsureInstance) -> String {
 
     for (host, (name, service)) in SERVICES.zip(&order.program.services) {
         let address = address(order, host);
-        lines.extend([name].into_iter().chain(&service.aliases).map(|host| format!("{address} {host}\n")));
+        for host_name in [name].into_iter().chain(&service.aliases) {
+            lines += &format!("{address} {host_name}\n");
+        }
     }
 
     match relay_address(order) {
         Some(relay) => {
-            lines.extend(order.program.database_hosts.iter().map(|host| format!("{relay} {host}\n")))
+            for host in &order.program.database_hosts {
+                lines += &format!("{relay} {host}\n");
+            }
         }
         None => lines += &format!("{} {WEB}\n", address(order, GATEWAY)),
     }
@@ -111,9 +117,16 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
         if let Some(service) = &order.service {
             confine(order, service, &outer).await?;
         }
-        return join(spec).await;
+        return connect_task(spec).await;
     }
 
+    create_network(spec).await
+}
+
+/// Creates the bridge of a web instance, and a new namespace on it for each service.
+async fn create_network(spec: &Spec) -> io::Result<()> {
+    let order = &spec.order;
+    let outer = order.key.namespace();
     if ip(&format!("-n {outer} link show {BRIDGE}")).await.is_err() {
         ip(&format!("-n {outer} link add name {BRIDGE} address {} up type bridge", mac(GATEWAY))).await?;
     }
@@ -222,7 +235,8 @@ pub(crate) fn running_instance(spec: &Spec) -> io::Result<Option<InstanceKey>> {
     Ok(keys.filter(runs_services).max())
 }
 
-async fn join(spec: &Spec) -> io::Result<()> {
+/// Connects a task to the bridge of the running instance, at the first free address.
+async fn connect_task(spec: &Spec) -> io::Result<()> {
     let Some(outer) = running_instance(spec)?.map(InstanceKey::namespace) else { return Ok(()) };
     let inner = spec.order.key.namespace();
     let mut result = Ok(());

@@ -104,13 +104,13 @@ impl Instances {
 
     /// The archives that [`Self::ensure`] would unpack. They have no checksums, so the caller verifies their files first.
     pub fn archives_to_unpack(&self, order: &EnsureInstance) -> io::Result<Vec<Digest>> {
-        let first_id = read_json(&self.config.data.join("ids").join(order.key.app.to_string()))?;
+        let first_id = read_json(&self.id_file(order.key.app))?;
         Ok(filesystem::to_unpack(&self.config, order, first_id.unwrap_or_default()))
     }
 
     /// Whether the images of an application's services are unpacked.
     pub fn has_images(&self, app: ResourceId, code: Digest) -> io::Result<bool> {
-        let first_id = read_json::<u32>(&self.config.data.join("ids").join(app.to_string()))?;
+        let first_id = read_json::<u32>(&self.id_file(app))?;
         Ok(first_id.is_some_and(|id| filesystem::has_bundle(&self.config, id, code)))
     }
 
@@ -135,21 +135,19 @@ impl Instances {
         for key in keys {
             let paths = self.config.instance(key);
             let supervisor = process::find(&paths.pid());
+
+            // Look again after claiming the instance, because `ensure` may have just started a supervisor.
             if supervisor.is_none()
                 && let Some(_claim) = self.try_claim(key)
                 && process::find(&paths.pid()).is_none()
             {
-                let services = paths.services()?;
-                for first in
-                    services.iter().chain([&paths]).filter_map(|paths| paths.sandboxes.find(&paths.sandbox))
-                {
-                    // Ignore the error: the process may already have exited.
-                    let _ = kill_process(first, Signal::KILL);
-                }
+                kill_sandboxes(&paths)?;
             }
 
             let supervisor = supervisor.or_else(|| process::find(&paths.pid()));
-            facts.extend(state_with(&paths, supervisor)?.map(|run| InstanceFact { key, run }));
+            if let Some(run) = state_with(&paths, supervisor)? {
+                facts.push(InstanceFact { key, run });
+            }
         }
 
         Ok(facts)
@@ -238,8 +236,13 @@ impl Instances {
             apps.insert(key.app);
             plain::track_instance(&self.config, &paths)?;
             let Some(used) = read_json::<UsedArchives>(&paths.spec())? else { continue };
-            archives.extend([Some(used.order.code), used.order.root].into_iter().flatten());
-            plain_archives.extend((!used.is_encrypted).then_some(used.order.code));
+            archives.insert(used.order.code);
+            if let Some(root) = used.order.root {
+                archives.insert(root);
+            }
+            if !used.is_encrypted {
+                plain_archives.insert(used.order.code);
+            }
         }
 
         filesystem::retain_archives(&self.config, &archives)?;
@@ -273,7 +276,8 @@ impl Instances {
         make_dir(&self.config.run)?;
         ignore_missing(fs::remove_file(&path))?;
         let listener = tokio::net::UnixListener::bind(&path)?;
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).map(|()| listener)
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
+        Ok(listener)
     }
 
     /// The newest `limit` lines after `since_us`, oldest first.
@@ -284,7 +288,10 @@ impl Instances {
     /// Returns the states of the instance's services, if it runs any.
     pub fn services(&self, key: InstanceKey) -> Vec<ServiceFact> {
         let paths = self.config.instance(key);
-        process::find(&paths.pid()).and_then(|_| read_json(&paths.service_facts()).ok()?).unwrap_or_default()
+        if process::find(&paths.pid()).is_none() {
+            return Vec::new();
+        }
+        read_json(&paths.service_facts()).ok().flatten().unwrap_or_default()
     }
 
     /// Searches a running instance for the database logins that it states.
@@ -337,9 +344,9 @@ impl Instances {
 
     /// The keys of all instances that have files, including absent ones.
     pub(crate) fn keys(&self) -> io::Result<BTreeSet<InstanceKey>> {
-        let mut all = names(&self.config.data.join("instances"))?;
-        all.extend(names(&self.config.run.join("instances"))?);
-        Ok(all.iter().filter_map(|name| key_of(name)).collect())
+        let mut entries = names(&self.config.data.join("instances"))?;
+        entries.extend(names(&self.config.run.join("instances"))?);
+        Ok(entries.iter().filter_map(|name| key_of(name)).collect())
     }
 
     pub(crate) fn make_dirs(&self) -> io::Result<()> {
@@ -385,11 +392,16 @@ impl Instances {
         Ok(spec)
     }
 
+    /// The file that holds the application's first user ID.
+    fn id_file(&self, app: ResourceId) -> PathBuf {
+        self.config.data.join("ids").join(app.to_string())
+    }
+
     /// Returns the application's first user ID. Its instances share their IDs, so that they can share one
     /// unpacked copy of the code.
     fn first_id(&self, app: ResourceId) -> io::Result<u32> {
         let dir = self.config.data.join("ids");
-        if let Some(first) = read_json(&dir.join(app.to_string()))? {
+        if let Some(first) = read_json(&self.id_file(app))? {
             return Ok(first);
         }
 
@@ -401,7 +413,7 @@ impl Instances {
         let free = IDS_OF_APPS.step_by(IDS as usize).find(|first| !taken.contains(first));
         let first =
             free.ok_or_else(|| io::Error::other("this server has no user ids for another application"))?;
-        replace(&dir.join(app.to_string()), first.to_string().as_bytes())?;
+        replace(&self.id_file(app), first.to_string().as_bytes())?;
         Ok(first)
     }
 
@@ -424,6 +436,7 @@ impl Instances {
             heartbeats.last.insert(key, now);
         }
 
+        // Report the instances that are gone as responsive, so that the watchdog forgets them.
         for key in before.into_keys() {
             heartbeats.watchdog.is_hung(&self.config.instance(key).pid(), true);
         }
@@ -468,6 +481,18 @@ impl Instances {
 
         Ok(())
     }
+}
+
+/// Kills the sandboxes of an instance and of its services.
+fn kill_sandboxes(instance: &Paths) -> io::Result<()> {
+    let services = instance.services()?;
+    for paths in services.iter().chain([instance]) {
+        if let Some(first_process) = paths.sandboxes.find(&paths.sandbox) {
+            // Ignore the error: the process may already have exited.
+            let _ = kill_process(first_process, Signal::KILL);
+        }
+    }
+    Ok(())
 }
 
 /// Reads an instance's state. Returns `None` if the instance is absent.

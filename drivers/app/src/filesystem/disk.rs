@@ -50,20 +50,24 @@ pub(crate) async fn unmount(at: PathBuf) -> io::Result<()> {
 pub(crate) fn needs_new_disk(paths: &Paths) -> bool {
     const FREE_BYTES_MIN: u64 = 64 << 20;
 
-    let has_problems = || -> Option<bool> {
-        let device = rustix::fs::stat(paths.disk()).ok()?.st_dev;
-        let major = rustix::fs::major(device);
-        let minor = rustix::fs::minor(device);
-        let device = fs::read_link(format!("/sys/dev/block/{major}:{minor}")).ok()?;
-        let counters = Path::new("/sys/fs/ext4").join(device.file_name()?);
-        // Check ext4's warning counter too, because it counts a failed write of file data as a warning and not as an error.
-        let is_raised = |name| fs::read_to_string(counters.join(name)).is_ok_and(|count| count.trim() != "0");
-        Some(is_raised("errors_count") || is_raised("warning_count"))
-    };
+    if has_ext4_problems(&paths.disk()) != Some(true) {
+        return false;
+    }
+    rustix::fs::statvfs(&paths.data)
+        .is_ok_and(|stats| stats.f_bavail.saturating_mul(stats.f_frsize) >= FREE_BYTES_MIN)
+}
 
-    has_problems() == Some(true)
-        && rustix::fs::statvfs(&paths.data)
-            .is_ok_and(|stats| stats.f_bavail.saturating_mul(stats.f_frsize) >= FREE_BYTES_MIN)
+/// Whether the file system at `mount_point` has counted an error or a warning. `None` if its device is not found.
+fn has_ext4_problems(mount_point: &Path) -> Option<bool> {
+    let device = rustix::fs::stat(mount_point).ok()?.st_dev;
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
+    let device_dir = fs::read_link(format!("/sys/dev/block/{major}:{minor}")).ok()?;
+    let counters = Path::new("/sys/fs/ext4").join(device_dir.file_name()?);
+
+    // Check ext4's warning counter too, because it counts a failed write of file data as a warning and not as an error.
+    let is_raised = |name| fs::read_to_string(counters.join(name)).is_ok_and(|count| count.trim() != "0");
+    Some(is_raised("errors_count") || is_raised("warning_count"))
 }
 
 /// Mounts a writable view of `lower`, whose top directory belongs to `owner`.

@@ -92,23 +92,13 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path, config: Option<&Image
 
     // Try to bind another instance's mount of this overlay. That can fail, because an instance that is
     // stopping may already have unmounted it.
-    if !mounts_of_others(spec, name, &lock)?.iter().any(|other| mount_bind(through(other), &kept).is_ok()) {
-        let [upper, work] = layers(&roots, name, spec.first_id)?;
+    if !bind_first(mounts_of_others(spec, name, &lock)?, &kept) {
+        let [upper, work] = open_layers(&roots, name, spec.first_id)?;
         mount_overlay([File::open(image)?, upper, work], &kept)?;
     }
 
     if spec.order.work == Work::Web && spec.member().is_none() {
-        let volumes = config.into_iter().flat_map(ImageConfig::volumes);
-        let volumes: String = volumes.map(|path| format!("{}\n", path.display())).collect();
-
-        // A full share must not prevent a restart.
-        let list = format!("{name}/{VOLUMES}");
-        if !roots.has(&list) {
-            let _ = roots.write(list, volumes, 0o644);
-        }
-        if !roots.read(CURRENT).is_ok_and(|current| current == name) {
-            roots.write(CURRENT, name, 0o644)?;
-        }
+        record_as_current(&roots, name, config)?;
     }
 
     mount_bind(&kept, paths.root())?;
@@ -128,30 +118,56 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path, config: Option<&Image
     Ok(lock)
 }
 
+/// Binds the first of `overlays` that can be bound. Returns whether there was one.
+fn bind_first(overlays: Vec<File>, at: &Path) -> bool {
+    for overlay in overlays {
+        if mount_bind(through(&overlay), at).is_ok() {
+            return true;
+        }
+    }
+    false
+}
+
+/// Writes a root's list of volumes, and marks the root as the one whose web instance started last.
+fn record_as_current(roots: &Tree, name: &str, config: Option<&ImageConfig>) -> io::Result<()> {
+    let volumes = config.into_iter().flat_map(ImageConfig::volumes);
+    let volumes: String = volumes.map(|path| format!("{}\n", path.display())).collect();
+
+    // A full share must not prevent a restart.
+    let list = format!("{name}/{VOLUMES}");
+    if !roots.has(&list) {
+        let _ = roots.write(list, volumes, 0o644);
+    }
+    if !roots.read(CURRENT).is_ok_and(|current| current == name) {
+        roots.write(CURRENT, name, 0o644)?;
+    }
+    Ok(())
+}
+
 /// Finds the mounts of this root's overlay in the node's other instances that use the same mount of the
 /// share.
 fn mounts_of_others(spec: &Spec, name: &str, on_share: &File) -> io::Result<Vec<File>> {
     let device = |path: PathBuf| Some(fs::metadata(path).ok()?.dev());
     let share = Some(on_share.metadata()?.dev());
     let keys = names(&spec.config.run.join("instances"))?.into_iter().filter_map(|name| key_of(&name));
-    let mount = |paths: Paths| {
+    let open_overlay = |paths: Paths| {
         let overlay = File::open(paths.disk().join(format!("kept-{name}"))).ok()?;
         let is_mounted = overlay.metadata().ok().map(|metadata| metadata.dev()) != device(paths.disk());
         (is_mounted && device(paths.local_share()) == share).then_some(overlay)
     };
 
-    let mut all = Vec::new();
+    let mut candidates = Vec::new();
     for key in keys.filter(|key| key.app == spec.order.key.app) {
         let paths = spec.config.instance(key);
-        all.extend(paths.services()?);
-        all.push(paths);
+        candidates.extend(paths.services()?);
+        candidates.push(paths);
     }
 
-    Ok(all.into_iter().filter_map(mount).collect())
+    Ok(candidates.into_iter().filter_map(open_overlay).collect())
 }
 
 /// Opens the upper and the work directory of a root's overlay.
-fn layers(roots: &Tree, name: &str, first_id: u32) -> io::Result<[File; 2]> {
+fn open_layers(roots: &Tree, name: &str, first_id: u32) -> io::Result<[File; 2]> {
     // An import restores neither file owners nor overlay whiteouts, so an imported root directory cannot be
     // reused. Rename it, as if it belonged to another image.
     if roots.dir(name).and_then(|dir| dir.metadata()).is_ok_and(|metadata| metadata.uid() != 0) {

@@ -53,7 +53,7 @@ pub(super) fn link_node(paths: &Paths, root: &Tree) -> io::Result<Vec<Bind>> {
     Tree::rooted(&sbin, None)?.link("sendmail", &format!("{PLATFORM_DIR}/bin/sendmail"))?;
 
     let mut binds = vec![Bind { from: usr, to: "/usr".into() }, Bind { from: sbin, to: "/usr/sbin".into() }];
-    for path in NODE_ETC.iter().flat_map(|pattern| matches(Path::new("/etc"), pattern)) {
+    for path in NODE_ETC.iter().flat_map(|pattern| expand_pattern(Path::new("/etc"), pattern)) {
         if path.is_dir() {
             root.make_dirs(&path)?;
             binds.push(Bind { to: path.display().to_string(), from: path });
@@ -65,18 +65,18 @@ pub(super) fn link_node(paths: &Paths, root: &Tree) -> io::Result<Vec<Bind>> {
 }
 
 /// The existing paths below `dir` that match a pattern of [`NODE_ETC`].
-fn matches(dir: &Path, pattern: &str) -> Vec<PathBuf> {
+fn expand_pattern(dir: &Path, pattern: &str) -> Vec<PathBuf> {
     if pattern.is_empty() {
         return if dir.exists() { vec![dir.to_owned()] } else { Vec::new() };
     }
 
     let (first, rest) = pattern.split_once('/').unwrap_or((pattern, ""));
-    let Some(prefix) = first.strip_suffix('*') else { return matches(&dir.join(first), rest) };
+    let Some(prefix) = first.strip_suffix('*') else { return expand_pattern(&dir.join(first), rest) };
     let names = scp_host::file::names(dir).unwrap_or_default();
     names
         .iter()
         .filter(|name| name.starts_with(prefix))
-        .flat_map(|name| matches(&dir.join(name), rest))
+        .flat_map(|name| expand_pattern(&dir.join(name), rest))
         .collect()
 }
 
@@ -86,7 +86,7 @@ pub(super) fn lend_msmtp(root: &Tree) -> io::Result<Vec<Bind>> {
     root.link("usr/sbin/sendmail", &format!("{PLATFORM_DIR}/bin/sendmail"))?;
     let libraries = PathBuf::from(format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH));
     let msmtp = Path::new("/usr/bin/msmtp");
-    let Some(loader) = matches(&libraries, "ld-linux*").pop() else { return Ok(Vec::new()) };
+    let Some(loader) = expand_pattern(&libraries, "ld-linux*").pop() else { return Ok(Vec::new()) };
     if !msmtp.exists() || root.has(msmtp) {
         return Ok(Vec::new());
     }

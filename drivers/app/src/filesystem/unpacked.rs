@@ -57,10 +57,16 @@ pub(super) enum Content {
 
 impl Content {
     pub(super) fn of_code(order: &EnsureInstance) -> Self {
-        match order.program.runtime {
-            _ if order.program.is_pulled() && matches!(order.work, Work::Build(_)) => Self::Package,
-            _ if order.program.is_composed() => Self::Bundle,
-            Runtime::Oci if order.program.honours_image => Self::OwnedImage,
+        let program = &order.program;
+        if program.is_pulled() && matches!(order.work, Work::Build(_)) {
+            return Self::Package;
+        }
+        if program.is_composed() {
+            return Self::Bundle;
+        }
+
+        match program.runtime {
+            Runtime::Oci if program.honours_image => Self::OwnedImage,
             Runtime::Oci => Self::Image,
             _ => Self::Package,
         }
@@ -169,9 +175,8 @@ pub(crate) async fn unpack_root(config: &Config, digest: Digest, archive: &Path)
     if !dir.join(SYNCED).exists() {
         let dir = dir.clone();
         let sync = move || {
-            rustix::fs::syncfs(File::open(&dir)?)
-                .map_err(io::Error::from)
-                .and_then(|()| fs::write(dir.join(SYNCED), ""))
+            rustix::fs::syncfs(File::open(&dir)?)?;
+            fs::write(dir.join(SYNCED), "")
         };
         tokio::task::spawn_blocking(sync).await??;
     }
@@ -188,19 +193,15 @@ pub(super) async fn unpacked(
     archive: &Path,
 ) -> io::Result<PathBuf> {
     let name = content.name(digest, first_id);
-    let owner = content.owner(first_id);
     let is_root = content == Content::Root;
-    let dir = if is_root { config.data.join("unpacked") } else { archives_dir(config) }.join(&name);
-    let mut marker = File::options().append(true).create(true).open(marker_of(config, &name))?;
-    while let Err(error) = flock(&marker, FlockOperation::NonBlockingLockExclusive) {
-        if error != Errno::WOULDBLOCK {
-            return Err(error.into());
-        }
-        tokio::time::sleep(LOCK_POLL).await;
-    }
+    let parent = if is_root { config.data.join("unpacked") } else { archives_dir(config) };
+    let dir = parent.join(&name);
+
+    let mut marker = lock_marker(config, &name).await?;
     if marker.metadata()?.len() > 0 || dir.join(SYNCED).exists() {
         return Ok(dir);
     }
+
     let mib_max = config.limits.unpacked_mib * if content == Content::Bundle { BUNDLE_FACTOR } else { 1 };
     discard(content, &dir).await?;
     if is_root {
@@ -212,33 +213,59 @@ pub(super) async fn unpacked(
         disk::mount_temporary(image, dir.clone(), size_mib).await?;
     }
 
-    let transfer =
-        |from: &Path, to: &str| Transfer { from: from.to_owned(), to: dir.join(to), owner, mib_max };
-    let unpack = async {
-        Job::Unpack(transfer(archive, "layout")).run(config).await?;
-        let has = |name: &str| fs::symlink_metadata(dir.join("layout").join(name)).is_ok();
-        let apply = match content {
-            Content::Root if !has("usr") && (has("oci-layout") || has("manifest.json")) => Job::ApplyLayers,
-            Content::Package | Content::Root => return fs::rename(dir.join("layout"), dir.join("tree")),
-            Content::Bundle => return split_bundle(config, first_id, &dir).await,
-            Content::Image => Job::ApplyLayers,
-            Content::OwnedImage => Job::ApplyOwnedLayers,
-        };
-
-        let settings = apply(transfer(&dir.join("layout"), "tree")).run(config).await?;
-        fs::write(dir.join("config.json"), settings)?;
-        remove_in_background(dir.join("layout")).await
-    };
-    let unpacked = match unpack.await {
-        Ok(()) if !is_root => disk::flush(dir.clone()).await,
-        outcome => outcome,
-    };
-    if let Err(error) = unpacked {
+    let mut outcome = extract(config, first_id, content, archive, &dir, mib_max).await;
+    if outcome.is_ok() && !is_root {
+        outcome = disk::flush(dir.clone()).await;
+    }
+    if let Err(error) = outcome {
         discard(content, &dir).await?;
         return Err(error);
     }
+
     marker.write_all(b"unpacked")?;
     Ok(dir)
+}
+
+/// Opens the marker of an unpacked copy, and waits for its lock. The lock is held until the file is closed.
+async fn lock_marker(config: &Config, name: &str) -> io::Result<File> {
+    let marker = File::options().append(true).create(true).open(marker_of(config, name))?;
+    while let Err(error) = flock(&marker, FlockOperation::NonBlockingLockExclusive) {
+        if error != Errno::WOULDBLOCK {
+            return Err(error.into());
+        }
+        tokio::time::sleep(LOCK_POLL).await;
+    }
+    Ok(marker)
+}
+
+/// Extracts an archive to `dir/layout`, and makes `dir/tree` from that.
+async fn extract(
+    config: &Config,
+    first_id: u32,
+    content: Content,
+    archive: &Path,
+    dir: &Path,
+    mib_max: u64,
+) -> io::Result<()> {
+    let owner = content.owner(first_id);
+    let transfer =
+        |from: &Path, to: &str| Transfer { from: from.to_owned(), to: dir.join(to), owner, mib_max };
+    Job::Unpack(transfer(archive, "layout")).run(config).await?;
+
+    // A root is either an image with layers, or a plain tree of files.
+    let layout = dir.join("layout");
+    let has = |name: &str| fs::symlink_metadata(layout.join(name)).is_ok();
+    let apply = match content {
+        Content::Root if !has("usr") && (has("oci-layout") || has("manifest.json")) => Job::ApplyLayers,
+        Content::Package | Content::Root => return fs::rename(&layout, dir.join("tree")),
+        Content::Bundle => return split_bundle(config, first_id, dir).await,
+        Content::Image => Job::ApplyLayers,
+        Content::OwnedImage => Job::ApplyOwnedLayers,
+    };
+
+    let settings = apply(transfer(&layout, "tree")).run(config).await?;
+    fs::write(dir.join("config.json"), settings)?;
+    remove_in_background(layout).await
 }
 
 async fn discard(content: Content, dir: &Path) -> io::Result<()> {

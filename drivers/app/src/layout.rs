@@ -169,9 +169,11 @@ impl Spec {
     /// files and announce it to their peers. The variable `HOSTNAME` selects one of the service's aliases.
     pub(crate) fn hostname(&self) -> &str {
         let order = &self.order;
-        let own =
-            if order.program.is_composed() { order.service.as_ref().zip(order.own_service()) } else { None };
-        let Some((name, service)) = own else { return "sandbox" };
+        if !order.program.is_composed() {
+            return "sandbox";
+        }
+        let (Some(name), Some(service)) = (&order.service, order.own_service()) else { return "sandbox" };
+
         let stated = order.env.get(&format!("{name}/HOSTNAME")).map(String::as_str);
         service.aliases.iter().find(|alias| Some(alias.as_str()) == stated).unwrap_or(name).as_str()
     }
@@ -185,8 +187,10 @@ impl Spec {
 
     /// Where one of the instance's shares is mounted on the node.
     pub(crate) fn share_dir(&self, share: ResourceId) -> io::Result<PathBuf> {
-        let local = (self.order.local_share() == Some(share)).then(|| self.paths().local_share());
-        let dir = local.or_else(|| self.inputs.shares.get(&share).cloned());
+        if self.order.local_share() == Some(share) {
+            return Ok(self.paths().local_share());
+        }
+        let dir = self.inputs.shares.get(&share).cloned();
         dir.ok_or_else(|| io::Error::other(texts::share_not_mounted()))
     }
 

@@ -126,13 +126,15 @@ impl Spool {
     /// Checks the room for an application's new mail, or with `None` for the replica of a mail that is accepted already.
     fn check_free_space(&self, app: Option<ResourceId>) -> io::Result<()> {
         let room = Room::of(&self.data, self.data.parent().unwrap_or(&self.data), app)?;
-        match room.spare_bytes() {
-            0 if room.is_share_used_up() => Err(io::Error::other(
-                "the project has used up its share of this server's system disk. See its waiting mail: scpctl mail queue",
-            )),
-            0 => Err(io::Error::other("the server's disk is almost full")),
-            _ => Ok(()),
+        if room.spare_bytes() > 0 {
+            return Ok(());
         }
+        if room.is_share_used_up() {
+            return Err(io::Error::other(
+                "the project has used up its share of this server's system disk. See its waiting mail: scpctl mail queue",
+            ));
+        }
+        Err(io::Error::other("the server's disk is almost full"))
     }
 
     /// Creates an application's mail queue if it is missing, and installs the queue's encryption key.
@@ -252,11 +254,11 @@ impl Spool {
     }
 
     pub fn replicas(&self) -> io::Result<Vec<MailReplica>> {
-        let mut all = Vec::new();
+        let mut replicas = Vec::new();
         for app in self.apps()? {
-            all.extend(names(&self.dir(app))?.iter().filter_map(|name| MailReplica::parse(app, name)));
+            replicas.extend(names(&self.dir(app))?.iter().filter_map(|name| MailReplica::parse(app, name)));
         }
-        Ok(all)
+        Ok(replicas)
     }
 
     /// Stores the next part of a file of `total` bytes. The last part replaces the replica durably.

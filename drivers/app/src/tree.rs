@@ -2,6 +2,7 @@
 //! leads out of it.
 
 use std::{
+    ffi::OsStr,
     fs::{self, File},
     io::{self, Read, Write},
     os::{
@@ -60,13 +61,8 @@ impl Tree {
 
     fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         loop {
-            match openat2(
-                &self.dir,
-                Path::new(".").join(path),
-                flags | OFlags::CLOEXEC,
-                Mode::empty(),
-                self.resolve,
-            ) {
+            let below_root = Path::new(".").join(path);
+            match openat2(&self.dir, below_root, flags | OFlags::CLOEXEC, Mode::empty(), self.resolve) {
                 // Retry: a concurrent rename or mount anywhere on the node can disturb the resolution of
                 // `..`.
                 Err(Errno::AGAIN) if flags.intersects(OFlags::PATH | OFlags::DIRECTORY) => {}
@@ -119,19 +115,25 @@ impl Tree {
         let mut walked = PathBuf::new();
         for name in &relative(path)? {
             walked.push(name);
-            dir = match self.dir(&walked) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    match mkdirat(&dir, name, Mode::from_raw_mode(0o755)) {
-                        Ok(()) | Err(Errno::EXIST) => {}
-                        Err(error) => return Err(error).context(walked.display()),
-                    }
-                    self.dir(&walked).inspect(|made| self.give(made))
-                }
-                opened => opened,
-            }
-            .context(walked.display())?;
+            dir = self.open_or_create_dir(&dir, name, &walked).context(walked.display())?;
         }
 
+        Ok(dir)
+    }
+
+    /// Opens the directory `path`, which is the entry `name` of `parent`, and creates it if it is missing.
+    fn open_or_create_dir(&self, parent: &File, name: &OsStr, path: &Path) -> io::Result<File> {
+        match self.dir(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            opened => return opened,
+        }
+
+        match mkdirat(parent, name, Mode::from_raw_mode(0o755)) {
+            Ok(()) | Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let dir = self.dir(path)?;
+        self.give(&dir);
         Ok(dir)
     }
 
@@ -155,7 +157,7 @@ impl Tree {
     /// Like [`Self::make_dirs`], and a link or a file at the end of the path is replaced.
     pub(crate) fn force_dir(&self, path: impl AsRef<Path>) -> io::Result<File> {
         let (_parent, entry) = self.entry(&path)?;
-        if fs::symlink_metadata(&entry).is_ok_and(|found| !found.is_dir()) {
+        if fs::symlink_metadata(&entry).is_ok_and(|metadata| !metadata.is_dir()) {
             fs::remove_file(entry)?;
         }
         self.make_dirs(path)
@@ -183,7 +185,7 @@ impl Tree {
     pub(crate) fn link(&self, path: impl AsRef<Path>, target: &str) -> io::Result<()> {
         let (_parent, entry) = self.entry(path)?;
         // Leave a correct link alone, because another instance may be using it.
-        if fs::read_link(&entry).is_ok_and(|found| found == Path::new(target)) {
+        if fs::read_link(&entry).is_ok_and(|current| current == Path::new(target)) {
             return Ok(());
         }
         remove_any(&entry)?;
@@ -194,7 +196,7 @@ impl Tree {
 /// Removes a file, a link or a directory with its contents, if it exists.
 pub(crate) fn remove_any(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
         Err(error) => ignore_missing(Err(error)),
     }

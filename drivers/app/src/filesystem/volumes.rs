@@ -89,28 +89,29 @@ fn mounts_of(name: &Name, service: &Service, image: &ImageConfig) -> io::Result<
 }
 
 /// Lists the usages in the order in which the services start.
-fn usages(spec: &Spec, bundle: &Path) -> io::Result<Vec<Usage>> {
+fn list_usages(spec: &Spec, bundle: &Path) -> io::Result<Vec<Usage>> {
     let services = &spec.order.program.services;
-    let mut all = Vec::new();
+    let mut usages = Vec::new();
     for name in start_order(services) {
         let Some((dir, image)) = image_of(bundle, &services[name])? else { continue };
         let tree = Tree::rooted(&dir.join("tree"), None)?;
         let account = Account::find(&tree, image.user.as_deref().unwrap_or_default());
         let user = account.context(format_args!("service {name}"))?.user;
         for (target, mount) in mounts_of(name, &services[name], &image)? {
+            let Some(source) = mount.source else { continue };
             let seed = if mount.is_seeded { tree.dir(target).ok() } else { None };
             let writer = (!mount.is_read_only).then_some((user.uid, user.gid));
-            all.extend(mount.source.map(|source| Usage { source, seed, writer }));
+            usages.push(Usage { source, seed, writer });
         }
     }
 
-    Ok(all)
+    Ok(usages)
 }
 
 /// Creates missing mount sources before any service starts. A volume is seeded from the first image that has
 /// files at its mount point.
 pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
-    let usages = usages(spec, bundle)?;
+    let usages = list_usages(spec, bundle)?;
     let paths = spec.paths();
     let empty = Tree::without_links(&paths.disk(), None)?.make_dirs("empty")?;
 
@@ -119,6 +120,7 @@ pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
     for source in sources {
         let seeds =
             usages.iter().filter(|usage| usage.source == *source).filter_map(|usage| usage.seed.as_ref());
+        // `false` sorts first, so this is the first seed with files, or else the first seed.
         let seed = seeds.min_by_key(|dir| is_empty(dir));
 
         let writers: BTreeSet<(u32, u32)> = usages
@@ -163,14 +165,16 @@ pub(crate) fn mount(spec: &Spec, image: &ImageConfig) -> io::Result<()> {
     let root = Tree::rooted(&paths.root(), Some(spec.first_id))?;
     let mut mounts = mounts_of(name, service, image)?;
 
-    let mut read_only = Vec::new();
-    let all = relative(VOLUMES_DIR)?;
+    // A terminal also gets all named volumes, unless the image or the service uses their directory.
+    let volumes_dir = relative(VOLUMES_DIR)?;
     let source = PathBuf::from(directory_of(VOLUMES_DIR));
-    let is_free = root.list(&all).is_empty() && !mounts.keys().any(|mounted| mounted.starts_with(&all));
+    let is_free =
+        root.list(&volumes_dir).is_empty() && !mounts.keys().any(|mounted| mounted.starts_with(&volumes_dir));
     if matches!(order.work, Work::Terminal { .. }) && is_free && share.has(&source) {
-        mounts.insert(all, Mount { source: Some(source), is_seeded: false, is_read_only: false });
+        mounts.insert(volumes_dir, Mount { source: Some(source), is_seeded: false, is_read_only: false });
     }
 
+    let mut read_only = Vec::new();
     for (target, mount) in mounts {
         let source = mount.source.map(|path| open(&share, &path)).transpose();
         let mounted = source.and_then(|source| attach(spec, &root, source, &target));
@@ -202,8 +206,8 @@ fn open(tree: &Tree, path: &Path) -> io::Result<File> {
 fn remove_other_mount_point(root: &Tree, target: &Path, is_file: bool) {
     let Ok((_dir, entry)) = root.entry(target) else { return };
     let _ = match fs::symlink_metadata(&entry) {
-        Ok(found) if is_file && found.is_dir() => fs::remove_dir(entry),
-        Ok(found) if !is_file && found.is_file() && found.len() == 0 => fs::remove_file(entry),
+        Ok(metadata) if is_file && metadata.is_dir() => fs::remove_dir(entry),
+        Ok(metadata) if !is_file && metadata.is_file() && metadata.len() == 0 => fs::remove_file(entry),
         _ => Ok(()),
     };
 }
@@ -225,7 +229,9 @@ fn attach(spec: &Spec, root: &Tree, source: Option<File>, target: &Path) -> io::
 
     let point = if is_file { root.file(target)? } else { root.make_dirs(target)? };
     let real = fs::read_link(through(&point))?;
-    if is_reserved(real.strip_prefix(fs::canonicalize(spec.paths().root())?).map_err(io::Error::other)?) {
+    let real_root = fs::canonicalize(spec.paths().root())?;
+    let in_sandbox = real.strip_prefix(real_root).map_err(io::Error::other)?;
+    if is_reserved(in_sandbox) {
         return Err(io::Error::other("the platform provides that path; choose another"));
     }
 

@@ -40,10 +40,10 @@ impl Budget {
 
     fn charge(&mut self, bytes: u64) -> io::Result<()> {
         self.bytes = self.bytes.saturating_add(bytes.max(BLOCK_BYTES));
-        match self.bytes > self.mib_max << 20 {
-            true => Err(io::Error::other(format!("its files are larger than {} MiB", self.mib_max))),
-            false => Ok(()),
+        if self.bytes > self.mib_max << 20 {
+            return Err(io::Error::other(format!("its files are larger than {} MiB", self.mib_max)));
         }
+        Ok(())
     }
 }
 
@@ -102,11 +102,8 @@ pub(super) fn extract(reader: impl Read, kind: Kind, budget: &mut Budget) -> io:
         let is_layer = kind != Kind::Plain;
         let whiteout =
             if is_layer { name.to_str().and_then(|name| name.strip_prefix(WHITEOUT)) } else { None };
-        match whiteout {
-            Some(OPAQUE) => remove_earlier(parent, &in_layer),
-            Some("" | "." | "..") => Ok(()),
-            Some(name) if in_layer.contains(&parent.join(name)) => Ok(()),
-            Some(name) => remove_any(&parent.join(name)),
+        let applied = match whiteout {
+            Some(whiteout) => apply_whiteout(parent, whiteout, &in_layer),
             None => {
                 if is_layer {
                     in_layer.extend(path.ancestors().map(Path::to_owned));
@@ -115,15 +112,13 @@ pub(super) fn extract(reader: impl Read, kind: Kind, budget: &mut Budget) -> io:
                 // Charge the budget for parent directories that have no archive entry, because they take
                 // space too.
                 let missing = parent.ancestors().take_while(|dir| !dir.exists()).count();
-                (0..missing).try_for_each(|_| budget.charge(0))?;
-
-                let created = fs::create_dir_all(parent).and_then(|()| create(&mut entry, &path));
-                created.and_then(|()| {
-                    if kind == Kind::OwnedLayer { set_owner(entry.header(), &path) } else { Ok(()) }
-                })
+                for _ in 0..missing {
+                    budget.charge(0)?;
+                }
+                create_in(parent, &mut entry, &path, kind)
             }
-        }
-        .context(path.display())?;
+        };
+        applied.context(path.display())?;
 
         io::copy(&mut entry, &mut io::sink())?;
         allowed.set(HEADER_BYTES_MAX);
@@ -132,10 +127,33 @@ pub(super) fn extract(reader: impl Read, kind: Kind, budget: &mut Budget) -> io:
     Ok(())
 }
 
+/// Removes the entry `name` that earlier layers have put in `dir`, or all of them for an opaque whiteout.
+fn apply_whiteout(dir: &Path, name: &str, in_layer: &HashSet<PathBuf>) -> io::Result<()> {
+    if name == OPAQUE {
+        return remove_earlier(dir, in_layer);
+    }
+    if matches!(name, "" | "." | "..") {
+        return Ok(());
+    }
+
+    let path = dir.join(name);
+    if in_layer.contains(&path) { Ok(()) } else { remove_any(&path) }
+}
+
+/// Creates an entry at `path`, and its directory `parent` if that is missing.
+fn create_in(parent: &Path, entry: &mut Entry<impl Read>, path: &Path, kind: Kind) -> io::Result<()> {
+    fs::create_dir_all(parent)?;
+    create(entry, path)?;
+    if kind == Kind::OwnedLayer {
+        set_owner(entry.header(), path)?;
+    }
+    Ok(())
+}
+
 fn create(entry: &mut Entry<impl Read>, path: &Path) -> io::Result<()> {
     let target = entry.link_name()?.unwrap_or_default().into_owned();
     match entry.header().entry_type() {
-        EntryType::Directory if fs::symlink_metadata(path).is_ok_and(|found| found.is_dir()) => Ok(()),
+        EntryType::Directory if fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir()) => Ok(()),
         EntryType::Directory => remove_any(path).and_then(|()| fs::create_dir(path)),
         EntryType::Symlink => remove_any(path).and_then(|()| symlink(target, path)),
         EntryType::Link => remove_any(path).and_then(|()| fs::hard_link(relative(target)?, path)),
@@ -165,8 +183,10 @@ fn set_owner(header: &Header, path: &Path) -> io::Result<()> {
 
     let [uid, gid] = [header.uid(), header.gid()].map(|id| Some(sandbox_id(id.unwrap_or_default())));
     lchown(path, uid, gid)?;
-    kept_bits
-        .map_or(Ok(()), |bits| fs::set_permissions(path, fs::Permissions::from_mode(header.mode()? & bits)))
+    if let Some(bits) = kept_bits {
+        fs::set_permissions(path, fs::Permissions::from_mode(header.mode()? & bits))?;
+    }
+    Ok(())
 }
 
 /// Removes what earlier layers have put below a directory.

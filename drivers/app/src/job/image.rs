@@ -20,6 +20,10 @@ use crate::{filesystem::is_temporary, tool::Context, tree::Tree};
 const INDEX_DEPTH_MAX: usize = 4;
 /// Maximum number of layers, all of which are open at once. Docker allows 127.
 const LAYERS_MAX: usize = 256;
+/// Length of an image's id, which `docker images` shows as 12 hexadecimal digits.
+const ID_BYTES: usize = 6;
+const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
+const ZSTD_MAGIC: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 
 /// How an image is started.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -79,8 +83,8 @@ impl ImageConfig {
 
     /// The absolute paths of the image's data volumes, without those for sockets and temporary files.
     pub(crate) fn volumes(&self) -> impl Iterator<Item = PathBuf> {
-        let all = self.volumes.iter().flat_map(BTreeMap::keys).map(|path| Path::new("/").join(path));
-        all.filter(|path| !path.ancestors().any(is_temporary))
+        let paths = self.volumes.iter().flat_map(BTreeMap::keys).map(|path| Path::new("/").join(path));
+        paths.filter(|path| !path.ancestors().any(is_temporary))
     }
 
     pub(crate) fn tcp_ports(&self) -> Vec<u16> {
@@ -142,7 +146,7 @@ fn parse<T: DeserializeOwned>(layout: &Tree, path: &str) -> io::Result<T> {
     serde_json::from_str(&layout.read(path).context(path)?).context(path)
 }
 
-fn parts(layout: &Tree) -> io::Result<Parts> {
+fn find_parts(layout: &Tree) -> io::Result<Parts> {
     if !layout.has("index.json") {
         let images: Vec<Parts> = parse(layout, "manifest.json")?;
         return images.into_iter().next().ok_or_else(|| io::Error::other("manifest.json lists no image"));
@@ -169,7 +173,7 @@ fn parts(layout: &Tree) -> io::Result<Parts> {
 
 /// Finds an image's parts and its configuration, and checks that this server can run it.
 pub(crate) fn describe(layout: &Tree) -> io::Result<(Parts, ImageConfig)> {
-    let parts = parts(layout)?;
+    let parts = find_parts(layout)?;
     let ConfigFile { architecture: built_for, config } = parse(layout, &parts.config)?;
     if let Some(other) = built_for.filter(|built_for| built_for != architecture()) {
         let own = architecture();
@@ -194,7 +198,7 @@ pub(super) fn apply_layers(transfer: &Transfer, kind: Kind) -> io::Result<String
 
     let id = Sha256::digest(layout.read(&parts.config)?)
         .iter()
-        .take(6)
+        .take(ID_BYTES)
         .map(|byte| format!("{byte:02x}"))
         .collect();
 
@@ -203,11 +207,14 @@ pub(super) fn apply_layers(transfer: &Transfer, kind: Kind) -> io::Result<String
 
     for layer in layers {
         let mut layer = BufReader::new(layer);
-        match layer.fill_buf()? {
-            [0x1f, 0x8b, ..] => extract(flate2::bufread::MultiGzDecoder::new(layer), kind, &mut budget),
-            [0x28, 0xb5, 0x2f, 0xfd, ..] => extract(zstd::Decoder::with_buffer(layer)?, kind, &mut budget),
-            _ => extract(layer, kind, &mut budget),
-        }?;
+        let head = layer.fill_buf()?;
+        if head.starts_with(GZIP_MAGIC) {
+            extract(flate2::bufread::MultiGzDecoder::new(layer), kind, &mut budget)?;
+        } else if head.starts_with(ZSTD_MAGIC) {
+            extract(zstd::Decoder::with_buffer(layer)?, kind, &mut budget)?;
+        } else {
+            extract(layer, kind, &mut budget)?;
+        }
     }
 
     Ok(serde_json::to_string(&ImageConfig { reference, id: Some(id), ..config })?)

@@ -33,15 +33,15 @@ pub(crate) struct AttachShare {
 impl AttachShare {
     pub(super) fn run(&self) -> io::Result<()> {
         let enter = |file: &File| move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Mount));
-        let own = File::open("/proc/self/ns/mnt")?;
-        let servers = File::open(format!("/proc/{}/ns/mnt", self.server))?;
+        let own_namespace = File::open("/proc/self/ns/mnt")?;
+        let server_namespace = File::open(format!("/proc/{}/ns/mnt", self.server))?;
         let at = File::open(&self.at)?;
         let users = user_namespace(&id_map(self.share.owner, self.first_id))?;
-        enter(&servers)?;
+        enter(&server_namespace)?;
 
         let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
         let mount = open_tree(CWD, &self.share.path, flags)?;
-        enter(&own)?;
+        enter(&own_namespace)?;
         map_ids(&mount, &users).context("cannot map its user ids, which needs Linux 5.12")?;
 
         let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
@@ -74,6 +74,7 @@ pub(super) fn user_namespace(map: &str) -> io::Result<File> {
     let mut child = command.spawn().context("cannot run unshare")?;
     let mut output = child.stdout.take().expect("its output is a pipe");
     let path = |name: &str| format!("/proc/{}/{name}", child.id());
+    // The child prints a line once it is in the new namespace, and exits when `wait` closes its input.
     let namespace = (output.read_exact(&mut [0]))
         .and_then(|()| ["uid_map", "gid_map"].iter().try_for_each(|name| fs::write(path(name), map)))
         .and_then(|()| File::open(path("ns/user")));

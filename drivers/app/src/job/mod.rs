@@ -95,8 +95,9 @@ impl Job {
         // Run the current executable, because the file at the configured path may have been upgraded.
         let mut command = Command::new("/proc/self/exe");
         command.arg0(&config.program).arg(COMMAND).arg(serde_json::to_string(self)?);
-        serde_json::from_str::<Result<String, String>>(&program::run(&mut command).await?)?
-            .map_err(io::Error::other)
+        let output = program::run(&mut command).await?;
+        let result: Result<String, String> = serde_json::from_str(&output)?;
+        result.map_err(io::Error::other)
     }
 }
 
@@ -113,16 +114,25 @@ pub(crate) fn main(job: &str) -> io::Result<()> {
         Job::AttachShare(attach) => attach.run().map(|()| String::new()),
         Job::Merge(merge) => merge.run(),
         Job::FindLogins(spec_file, search) => logins::find(&spec_file, search),
-        Job::InspectWar { code, war, shared, owner } => confine(&code, owner)
-            .and_then(|()| war::extract(war.as_ref(), &shared))
-            .and_then(|()| war::uses_javax(war.as_ref()))
-            .map(|uses| uses.to_string()),
+        Job::InspectWar { code, war, shared, owner } => inspect_war(&code, &war, &shared, owner),
         Job::InspectArchive { file, name, owner } => inspect_archive(&file, &name, owner),
-        Job::FindUnusedPaths { package, document_root, owner } => confine(&package, owner)
-            .and_then(|()| Ok(serde_json::to_string(&unused_paths("/".as_ref(), &document_root))?)),
+        Job::FindUnusedPaths { package, document_root, owner } => {
+            find_unused_paths(&package, &document_root, owner)
+        }
     };
 
     Ok(serde_json::to_writer(io::stdout(), &result.map_err(|error| error.to_string()))?)
+}
+
+fn inspect_war(code: &Path, war: &str, shared: &[PathBuf], owner: u32) -> io::Result<String> {
+    confine(code, owner)?;
+    war::extract(war.as_ref(), shared)?;
+    Ok(war::uses_javax(war.as_ref())?.to_string())
+}
+
+fn find_unused_paths(package: &Path, document_root: &str, owner: u32) -> io::Result<String> {
+    confine(package, owner)?;
+    Ok(serde_json::to_string(&unused_paths("/".as_ref(), document_root))?)
 }
 
 fn inspect_archive(file: &Path, name: &str, owner: u32) -> io::Result<String> {

@@ -44,11 +44,11 @@ pub(crate) struct MountShare {
 impl MountShare {
     pub(super) fn seed_only(&self) -> io::Result<()> {
         let is_file = Tree::without_links(&self.share, None)?.file(&self.directory).is_ok();
-        if is_file { Ok(()) } else { self.source().map(drop) }
+        if is_file { Ok(()) } else { self.open_source().map(drop) }
     }
 
     /// Opens the directory on the share. If it does not exist, it is first created with its initial files.
-    fn source(&self) -> io::Result<File> {
+    fn open_source(&self) -> io::Result<File> {
         let share = Tree::without_links(&self.share, Some(self.owner))?;
         let directory = relative(&self.directory)?;
         let source = match share.dir(&directory) {
@@ -69,7 +69,7 @@ impl MountShare {
     }
 
     pub(super) fn run(&self) -> io::Result<()> {
-        let source = self.source()?;
+        let source = self.open_source()?;
         let root = Tree::without_links(&self.root, Some(self.owner))?;
         mount_bind(through(&source), through(&root.make_dirs(&self.path)?))?;
         let mounted = root.dir(&self.path)?;
@@ -129,14 +129,14 @@ impl MountShare {
                 let mut file = create(&new, metadata.mode() & 0o755)?;
                 io::copy(&mut File::open(entry.path())?, &mut file)?;
                 share.give(&file);
-                self.finish(&file, &metadata)?;
+                self.finish_copy(&file, &metadata)?;
             }
         }
 
-        self.finish(&dir, &fs::metadata(from)?)
+        self.finish_copy(&dir, &fs::metadata(from)?)
     }
 
-    fn finish(&self, copy: &File, original: &fs::Metadata) -> io::Result<()> {
+    fn finish_copy(&self, copy: &File, original: &fs::Metadata) -> io::Result<()> {
         if !self.keeps_owners {
             return sync(copy);
         }

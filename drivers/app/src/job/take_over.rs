@@ -55,7 +55,7 @@ impl TakeOver {
         }
 
         let share = Tree::without_links(&self.share, Some(self.owner))?;
-        Copier { job: self, written, package, share }.directory(&self.path, &relative(&self.directory)?)
+        Copier { job: self, written, package, share }.merge_directory(&self.path, &relative(&self.directory)?)
     }
 
     /// Gives the share's directory the package's files, if no instance of the next release has done so yet.
@@ -76,7 +76,7 @@ impl TakeOver {
 }
 
 impl Copier<'_> {
-    fn directory(&self, from: &Path, to: &Path) -> io::Result<()> {
+    fn merge_directory(&self, from: &Path, to: &Path) -> io::Result<()> {
         let source = self.written.dir(from)?;
         let is_blocked = self.share.dir(to).is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
         let to = if is_blocked { self.conflict_path(to) } else { to.to_owned() };
@@ -88,9 +88,9 @@ impl Copier<'_> {
             let to = to.join(entry.file_name());
             let kind = entry.file_type()?;
             if kind.is_dir() {
-                self.directory(&from, &to)?;
+                self.merge_directory(&from, &to)?;
             } else if kind.is_file() {
-                self.file(&from, &to).context(from.display())?;
+                self.merge_file(&from, &to).context(from.display())?;
             } else if kind.is_symlink() && !self.has_entry(&to)? {
                 self.share.link(&to, &fs::read_link(entry.path())?.to_string_lossy())?;
             }
@@ -98,7 +98,7 @@ impl Copier<'_> {
         Ok(())
     }
 
-    fn file(&self, from: &Path, to: &Path) -> io::Result<()> {
+    fn merge_file(&self, from: &Path, to: &Path) -> io::Result<()> {
         if !self.has_entry(to)? {
             return self.copy(from, to);
         }
@@ -106,14 +106,18 @@ impl Copier<'_> {
         let source = self.written.file(from)?;
         let is_newer = source.metadata()?.modified()? > present.metadata()?.modified()?;
 
-        let present = digest(present)?;
-        if present == digest(source)? {
+        let present_digest = digest(present)?;
+        if present_digest == digest(source)? {
             return Ok(());
         }
+
+        // The package's version is replaced without being saved.
         let original = self.package.as_ref().and_then(|package| package.file(from).ok());
-        if original.map(digest).transpose()? == Some(present) {
+        if original.map(digest).transpose()? == Some(present_digest) {
             return self.copy(from, to);
         }
+
+        // Both sides have changed the file: the newer version wins, and the other is saved.
         if !is_newer {
             return self.copy(from, &self.conflict_path(to));
         }

@@ -12,6 +12,8 @@ use zip::ZipArchive;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Maximum total size of the decompressed data.
 const READ_BYTES_MAX: u64 = 1 << 30;
+const OWN_EXTENSIONS: &[&str] = &[".class", ".jsp", ".jspx", ".jspf", ".tag", "web.xml"];
+const LIBRARY_EXTENSIONS: &[&str] = &[".jar"];
 
 /// Number of files that refer to each servlet API, `javax` and `jakarta`.
 #[derive(Default)]
@@ -25,10 +27,11 @@ struct Votes {
 /// API, its libraries do.
 pub(super) fn uses_javax(war: &Path) -> io::Result<bool> {
     let mut votes = Votes::default();
-    for extensions in [&[".class", ".jsp", ".jspx", ".jspf", ".tag", "web.xml"][..], &[".jar"]] {
-        match war.is_dir() {
-            true => votes.count_dir(war, extensions)?,
-            false => votes.count_zip(File::open(war)?, extensions)?,
+    for extensions in [OWN_EXTENSIONS, LIBRARY_EXTENSIONS] {
+        if war.is_dir() {
+            votes.count_dir(war, extensions)?;
+        } else {
+            votes.count_zip(File::open(war)?, extensions)?;
         }
         if votes.javax + votes.jakarta > 0 {
             break;
@@ -94,14 +97,14 @@ impl Votes {
         }
 
         let text = String::from_utf8_lossy(&bytes);
-        let names = |api: &str| {
+        let refers_to = |api: &str| {
             ["/servlet", ".servlet", "/ws/rs", "/faces", ".faces"]
                 .iter()
                 .any(|suffix| text.contains(&format!("{api}{suffix}")))
         };
 
-        self.javax += u64::from(names("javax"));
-        self.jakarta += u64::from(names("jakarta"));
+        self.javax += u64::from(refers_to("javax"));
+        self.jakarta += u64::from(refers_to("jakarta"));
         Ok(())
     }
 }

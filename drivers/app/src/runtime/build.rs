@@ -40,19 +40,18 @@ const PULL_FAILURES: [(&[&str], &str); 8] = [
 pub(crate) fn pull_failure(root: &Tree) -> String {
     let errors = root.read(PULL_ERRORS).unwrap_or_default().to_lowercase();
     let last = errors.trim_end().lines().next_back().unwrap_or_default();
-    let known = PULL_FAILURES.iter().find(|(parts, _)| parts.iter().any(|part| last.contains(part)));
     let image = root.read(PULLED_IMAGE).unwrap_or_else(|_| "the image".into());
     let image = image.trim();
 
-    match dialled_address(last) {
-        Some(address) => {
-            format!("cannot pull {image}: {UNREACHED_REGISTRY}{address}; the release's status has the remedy")
-        }
-        None => format!(
-            "cannot pull {image}: {}",
-            known.map_or("the log has skopeo's message", |(_, explanation)| *explanation)
-        ),
+    if let Some(address) = dialled_address(last) {
+        return format!(
+            "cannot pull {image}: {UNREACHED_REGISTRY}{address}; the release's status has the remedy"
+        );
     }
+
+    let known = PULL_FAILURES.iter().find(|(parts, _)| parts.iter().any(|part| last.contains(part)));
+    let explanation = known.map_or("the log has skopeo's message", |(_, explanation)| *explanation);
+    format!("cannot pull {image}: {explanation}")
 }
 
 /// The registry's address in a message such as `dial tcp 192.0.2.7:5000: i/o timeout`.
@@ -99,11 +98,11 @@ pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &m
     launch.process.arguments = vec!["/bin/sh".into(), "-ec".into(), script];
 
     if program.is_composed() {
+        // The first argument after the script becomes `$0`.
         launch.process.arguments.push("sh".into());
-        launch
-            .process
-            .arguments
-            .extend(program.images().into_iter().flat_map(|image| [image.to_owned(), image_dir(image)]));
+        for image in program.images() {
+            launch.process.arguments.extend([image.to_owned(), image_dir(image)]);
+        }
     }
 
     Ok(())

@@ -74,11 +74,16 @@ pub(super) async fn prepare(site: &Site<'_>, launch: &mut Launch) -> io::Result<
 pub(super) async fn build_script(site: &Site<'_>, launch: &mut Launch) -> io::Result<&'static str> {
     let program = &site.spec.order.program;
     let has = |name: &str| site.files.root.has(format!("{CODE_DIR}/{name}"));
-    let war = [("app.war", "app.war"), ("WEB-INF", ".")].into_iter().find(|(name, _)| has(name));
     if program.command.is_some() || program.build_command.is_some() {
         return Ok("");
     }
-    let Some((_, war)) = war else { return Ok("") };
+    let war = if has("app.war") {
+        "app.war"
+    } else if has("WEB-INF") {
+        "."
+    } else {
+        return Ok("");
+    };
 
     if uses_javax(site, war, Vec::new()).await? {
         let tool = migration_tool(&site.files.programs);
@@ -118,8 +123,10 @@ fn configure_tomcat(site: &Site) -> io::Result<()> {
         own.write(format!("{BASE}/conf/{name}"), text, 0o644)?;
     }
 
-    migration_tool(&site.files.programs)
-        .map_or(Ok(()), |tool| own.link(format!("{BASE}/lib/migration.jar"), &tool))
+    if let Some(tool) = migration_tool(&site.files.programs) {
+        own.link(format!("{BASE}/lib/migration.jar"), &tool)?;
+    }
+    Ok(())
 }
 
 /// Whether the WAR uses `javax.servlet`. Also extracts the `shared` directories of a packed WAR.
@@ -139,7 +146,7 @@ fn context_name(site: &Site) -> String {
 /// shell commands, like [`deploy`].
 async fn deploy_persistent(site: &Site<'_>, war: &str) -> io::Result<String> {
     let has_own_build = site.spec.order.program.build_command.is_some();
-    if war != "." || has_own_build && uses_javax(site, war, Vec::new()).await? {
+    if war != "." || (has_own_build && uses_javax(site, war, Vec::new()).await?) {
         return Err(io::Error::other(
             "Tomcat would run a copy of this application, whose files are not kept. Push the built WAR without a build \
              command, or push with --instances and --shared",

@@ -22,7 +22,8 @@ pub(super) fn version(programs: &Tree) -> Option<String> {
 pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
     let order = &site.spec.order;
     let memory_limit = format!("{}M", (order.memory_mib / 2).max(128));
-    let sessions = order.persistence.as_ref().map_or("/tmp".into(), |_| format!("{HOME_DIR}/{SESSIONS}"));
+    let sessions =
+        if order.persistence.is_some() { format!("{HOME_DIR}/{SESSIONS}") } else { "/tmp".to_owned() };
     let defaults = [
         ("memory_limit", &*memory_limit),
         ("upload_max_filesize", "128M"),
@@ -47,9 +48,12 @@ pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
 
     // PHP ignores `TZ`. An application without a region keeps UTC, even if it sets that variable.
     let own_zone = order.env.get("TZ").filter(|zone| is_zone_name(zone));
-    let zone = order.env.get(TIME_ZONE_VARIABLE).map(|zone| own_zone.unwrap_or(zone));
-    settings.extend(zone.map(|zone| ("date.timezone", zone.as_str())));
-    settings.extend(order.env.get(LOCALE_VARIABLE).map(|locale| ("intl.default_locale", locale.as_str())));
+    if let Some(region_zone) = order.env.get(TIME_ZONE_VARIABLE) {
+        settings.insert("date.timezone", own_zone.unwrap_or(region_zone).as_str());
+    }
+    if let Some(locale) = order.env.get(LOCALE_VARIABLE) {
+        settings.insert("intl.default_locale", locale.as_str());
+    }
     settings.extend(order.program.php_settings.iter().map(|(name, value)| (&**name, &**value)));
 
     let for_web = format!("{PLATFORM_DIR}/php/web.php");
@@ -60,7 +64,6 @@ pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
     }
 
     let prepended = format!("{PLATFORM_DIR}/php/compatibility.php");
-    let mut text = String::new();
     if version(&site.files.programs).is_some_and(|version| version.starts_with("7.")) {
         site.files.platform.write("php/compatibility.php", include_str!("compatibility.php"), 0o644)?;
         if let Some(own) = settings.insert("auto_prepend_file", &prepended) {
@@ -68,6 +71,7 @@ pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
         }
     }
 
+    let mut text = String::new();
     for (name, value) in settings {
         text += &format!("{name} = {}\n", ini_value(value));
     }
@@ -87,10 +91,10 @@ fn ini_value(value: &str) -> String {
     let is_expression = value.contains("E_")
         && value.bytes().all(|byte| byte.is_ascii_uppercase() || b"_ &|~^()".contains(&byte));
     let is_quoted = value.len() > 1 && value.starts_with('"') && value.ends_with('"');
-    match is_word || is_expression || is_quoted {
-        true => value.to_owned(),
-        false => format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\"")),
+    if is_word || is_expression || is_quoted {
+        return value.to_owned();
     }
+    format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
 /// The error levels, in the order of their bits.
@@ -104,18 +108,23 @@ pub(super) fn directive_value(value: &str) -> String {
     match value.to_ascii_lowercase().as_str() {
         "on" | "yes" | "true" => "1".to_owned(),
         "off" | "no" | "false" => "0".to_owned(),
-        _ if value.len() > EXPRESSION_BYTES_MAX => value.to_owned(),
-        _ => match error_mask(value) {
-            Some(mask) => mask.to_string(),
-            None => value.to_owned(),
-        },
+        _ => evaluate_error_levels(value).unwrap_or_else(|| value.to_owned()),
     }
+}
+
+fn evaluate_error_levels(value: &str) -> Option<String> {
+    if value.len() > EXPRESSION_BYTES_MAX {
+        return None;
+    }
+    Some(error_mask(value)?.to_string())
 }
 
 /// Evaluates an expression such as `E_ALL & ~(E_NOTICE | E_STRICT)`. In an ini file, all binary operators have the
 /// same precedence.
 fn error_mask(expression: &str) -> Option<i32> {
     let expression = expression.trim();
+
+    // Split at the last operator outside parentheses, because operators associate to the left.
     let mut depth = 0;
     for (at, letter) in expression.char_indices().rev() {
         depth += i32::from(letter == ')') - i32::from(letter == '(');

@@ -31,8 +31,10 @@ pub(super) fn read(instance: &Instance) -> City {
 pub(super) fn follow(instance: &Arc<Instance>, files: &Filesystem) -> io::Result<()> {
     // Read the CA bundle from the unmodified image, because in a persistent root directory an earlier start
     // has replaced it with a symlink.
-    let unchanged = || Tree::rooted(&files.package, None)?.read(SYSTEM_BUNDLE);
-    if let Some(Ok(bundle)) = files.image.as_ref().map(|_| unchanged()) {
+    let read_original = || Tree::rooted(&files.package, None)?.read(SYSTEM_BUNDLE);
+    if files.image.is_some()
+        && let Ok(bundle) = read_original()
+    {
         files.platform.write(IMAGE_BUNDLE, bundle, 0o644)?;
     }
     files.root.link(SYSTEM_BUNDLE, CA_BUNDLE)?;
@@ -65,9 +67,9 @@ pub(super) fn follow(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
 fn write(instance: &Instance, platform: &Tree) -> io::Result<()> {
     let city = read(instance);
     let order = &instance.spec.order;
-    let bundles =
-        [fs::read_to_string(SYSTEM_BUNDLE), platform.read(IMAGE_BUNDLE)].map(Result::unwrap_or_default);
-    let bundle = [&*bundles[0], &bundles[1], &city.ca_pem].join("\n");
+    let system_bundle = fs::read_to_string(SYSTEM_BUNDLE).unwrap_or_default();
+    let image_bundle = platform.read(IMAGE_BUNDLE).unwrap_or_default();
+    let bundle = [system_bundle.as_str(), &image_bundle, &city.ca_pem].join("\n");
     if order.program.runtime == Runtime::Java {
         platform.write("cacerts", java_key_store(&bundle), 0o644)?;
     }
@@ -89,15 +91,15 @@ fn java_key_store(bundle: &str) -> Vec<u8> {
     const VERSION: u32 = 2;
     const TRUSTED_CERTIFICATE: u32 = 2;
 
-    let text = |text: &str| [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat();
+    let with_length = |text: &str| [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat();
     let certificates: Vec<_> = CertificateDer::pem_slice_iter(bundle.as_bytes()).flatten().collect();
     let mut store = [MAGIC, VERSION, certificates.len() as u32].map(u32::to_be_bytes).concat();
     for (alias, certificate) in certificates.iter().enumerate() {
         store.extend(TRUSTED_CERTIFICATE.to_be_bytes());
-        store.extend(text(&alias.to_string()));
+        store.extend(with_length(&alias.to_string()));
         // The entry's creation time.
         store.extend(0u64.to_be_bytes());
-        store.extend(text("X.509"));
+        store.extend(with_length("X.509"));
         store.extend((certificate.len() as u32).to_be_bytes());
         store.extend(certificate.iter());
     }

@@ -38,7 +38,10 @@ const IPV4_RECORD: [u8; 12] = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4];
 /// The address of the sandbox's DNS server. `None` if the sandbox is not a service's, or the image needs the
 /// DNS port itself.
 pub(crate) fn address(order: &EnsureInstance, image: Option<&ImageConfig>) -> Option<Ipv4Addr> {
-    (order.program.is_composed() && !image?.tcp_ports().contains(&PORT)).then_some(ADDRESS)
+    if !order.program.is_composed() || image?.tcp_ports().contains(&PORT) {
+        return None;
+    }
+    Some(ADDRESS)
 }
 
 pub(super) fn listen(instance: &Arc<Instance>, image: Option<&ImageConfig>) -> io::Result<()> {
@@ -60,10 +63,9 @@ fn upstream(instance: &Instance) -> io::Result<SocketAddr> {
     }
 
     let mut addresses = instance.spec.order.card.iter().flat_map(|card| &card.addresses);
-    let found = addresses
-        .find(|address| address.gateway.is_ipv4())
-        .map(|address| SocketAddr::new(address.gateway, PORT));
-    found.ok_or_else(|| io::ErrorKind::NetworkUnreachable.into())
+    let ipv4 =
+        addresses.find(|address| address.gateway.is_ipv4()).ok_or(io::ErrorKind::NetworkUnreachable)?;
+    Ok(SocketAddr::new(ipv4.gateway, PORT))
 }
 
 async fn forward_stream(instance: Arc<Instance>, mut client: TcpStream) -> io::Result<()> {
@@ -109,7 +111,15 @@ async fn serve(instance: Arc<Instance>, socket: Arc<UdpSocket>) {
 
 /// The name in a standard query with one question, and the offset of that question's end.
 pub(super) fn question(query: &[u8]) -> Option<(String, usize)> {
-    query.get(..HEADER_BYTES).filter(|header| header[2] & 0xf8 == 0 && header[4..6] == [0, 1])?;
+    let header = query.get(..HEADER_BYTES)?;
+    // The first five bits of the flags are QR and the opcode, which are zero in a standard query.
+    let is_standard_query = header[2] & 0xf8 == 0;
+    let question_count = u16::from_be_bytes([header[4], header[5]]);
+    if !is_standard_query || question_count != 1 {
+        return None;
+    }
+
+    // Each label follows its length, and a length of zero ends the name.
     let mut labels = Vec::new();
     let mut at = HEADER_BYTES;
     while let length @ 1.. = usize::from(*query.get(at)?) {
@@ -134,11 +144,13 @@ pub(super) fn reply(query: &[u8], address: Option<Ipv4Addr>) -> Vec<u8> {
     // Set the flags QR and RA, and copy RD from the query.
     reply[2] = 0x80 | (query[2] & 0x01);
     reply[3] = 0x80 | if address.is_some() { NO_ERROR } else { SERVER_FAILURE };
+    // Clear the counts of answer, authority and additional records.
     reply[6..HEADER_BYTES].fill(0);
 
     if query.ends_with(&IPV4_QUESTION)
         && let Some(address) = address
     {
+        // Count one answer.
         reply[7] = 1;
         reply.extend(IPV4_RECORD.into_iter().chain(address.octets()));
     }

@@ -133,8 +133,9 @@ pub(super) async fn listen(
     if order.work != Work::Web || order.own_service().is_some_and(|service| service.http_port.is_none()) {
         return Ok(None);
     }
+
     let expects_proxy = !matches!(launch.server, WebServer::Own)
-        || order.program.is_composed() && visitors::names_trusted_proxies(order);
+        || (order.program.is_composed() && visitors::names_trusted_proxies(order));
     let sides = side_ports::targets(order, launch);
     if !expects_proxy {
         let main = SocketAddrV4::new(network.address, launch.port);
@@ -157,9 +158,11 @@ pub(super) async fn listen(
         has_secure_process: launch.front.is_none(),
         syncer,
     });
+
     if launch.front.is_some() {
         server.accept(server.listen_anywhere(PORT)?);
     }
+
     // A service has a namespace of its own, which no neighbour reaches.
     if order.card.is_some()
         && network.address.is_loopback()
@@ -173,6 +176,7 @@ pub(super) async fn listen(
         }
         neighbours::divert(order.key, &listeners).await?;
     }
+
     Ok(Some(server.accept(network.listen_in_front((Ipv4Addr::LOCALHOST, FRONT_PORT).into())?)))
 }
 
@@ -234,10 +238,16 @@ impl Server {
 
     /// Forwards a response only after the application's writes are durable, because a cookie may refer to a
     /// new session file.
-    async fn synced(&self, method: &Method, response: Response<Incoming>) -> io::Result<Response<Body>> {
+    async fn sync_before_response(
+        &self,
+        method: &Method,
+        response: Response<Incoming>,
+    ) -> io::Result<Response<Body>> {
         let has_written = !matches!(*method, Method::GET | Method::HEAD)
             || response.headers().contains_key(header::SET_COOKIE);
-        self.syncer.iter().for_each(|syncer| syncer.sync_soon());
+        if let Some(syncer) = &self.syncer {
+            syncer.sync_soon();
+        }
 
         if has_written && let Some(syncer) = self.syncer.clone() {
             syncer.sync().await?;
@@ -299,7 +309,7 @@ impl Connection {
         if !self.peer.is_loopback() {
             // Reset the forwarding headers, because only the router can say who the visitor is.
             forget_forwarding(request.headers_mut());
-            request.headers_mut().insert("x-forwarded-for", value(&self.peer.to_string())?);
+            request.headers_mut().insert("x-forwarded-for", header_value(&self.peer.to_string())?);
         }
         if self.side.is_some() {
             let response = self.forward(request).await?;
@@ -312,6 +322,7 @@ impl Connection {
         if (self.is_from_router || !self.peer.is_loopback()) && guard.closes(uri.path()) {
             return Ok(empty(StatusCode::FORBIDDEN));
         }
+
         for static_dir in &front.static_dirs {
             if let Some(rest) = below(uri.path(), &static_dir.url)
                 && let Some(response) =
@@ -320,19 +331,24 @@ impl Connection {
                 return Ok(response);
             }
         }
+
         let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
         let rest = below(uri.path(), &front.prefix);
         if !front.prefix.is_empty() && (rest == Some("") || uri.path() == "/") {
             let mut response = empty(StatusCode::TEMPORARY_REDIRECT);
-            response.headers_mut().insert(header::LOCATION, value(&format!("{}/{query}", front.prefix))?);
+            response
+                .headers_mut()
+                .insert(header::LOCATION, header_value(&format!("{}/{query}", front.prefix))?);
             return Ok(response);
         }
         let Some(rest) = rest else { return Ok(empty(StatusCode::NOT_FOUND)) };
+
         let is_stripped = front.strips_prefix && !front.prefix.is_empty();
         if is_stripped {
             *request.uri_mut() = format!("{rest}{query}").parse().map_err(io::Error::other)?;
-            request.headers_mut().insert("x-forwarded-prefix", value(&front.prefix)?);
+            request.headers_mut().insert("x-forwarded-prefix", header_value(&front.prefix)?);
         }
+
         let host = request.headers().get(header::HOST).cloned();
         let method = request.method().clone();
         let mut response = self.forward(request).await?;
@@ -341,13 +357,14 @@ impl Connection {
             self.upstream.lock().await.take();
             return Ok(empty(StatusCode::FORBIDDEN));
         }
+
         if is_stripped
             && let Some(location) = response.headers_mut().get_mut(header::LOCATION)
             && let Some(moved) = with_prefix(location, host.as_ref(), &front.prefix)
         {
-            *location = value(&moved)?;
+            *location = header_value(&moved)?;
         }
-        self.server.synced(&method, response).await
+        self.server.sync_before_response(&method, response).await
     }
 
     async fn forward(&self, mut request: Request<Incoming>) -> io::Result<Response<Incoming>> {
@@ -396,10 +413,11 @@ impl Connection {
         }
     }
 
+    /// Connects to the process, and waits for one that is starting or restarting.
     async fn open(&self, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
         let instance = &self.server.instance;
         let start = Instant::now();
-        let mut opened = None;
+        let mut first_connected_at: Option<Instant> = None;
         let patience = match instance.spec.order.persistence {
             Some(_) => CONNECT_PATIENCE,
             None if self.is_from_router => DISPOSABLE_PATIENCE,
@@ -418,21 +436,23 @@ impl Connection {
             };
 
             match connected {
-                Ok(early)
-                    if self.is_from_router
-                        && instance.is_starting.load(Relaxed)
-                        && opened.get_or_insert_with(Instant::now).elapsed() < HEALTH_PATIENCE =>
-                {
+                Ok(stream) => {
+                    if !self.is_from_router || !instance.is_starting.load(Relaxed) {
+                        return Ok(stream);
+                    }
+                    let waiting_since = *first_connected_at.get_or_insert_with(Instant::now);
+                    if waiting_since.elapsed() >= HEALTH_PATIENCE {
+                        return Ok(stream);
+                    }
+
                     // Close the unused connection: a single-threaded server would wait for a request on it,
                     // and not answer the health check.
-                    drop(early);
-                    sleep(CONNECT_INTERVAL).await;
+                    drop(stream);
                 }
-                Err(_) if start.elapsed() < patience => {
-                    sleep(CONNECT_INTERVAL).await;
-                }
-                connected => return connected,
+                Err(error) if start.elapsed() >= patience => return Err(error),
+                Err(_) => {}
             }
+            sleep(CONNECT_INTERVAL).await;
         }
     }
 }
@@ -448,7 +468,7 @@ async fn handshake(
     Ok(sender)
 }
 
-fn value(text: &str) -> io::Result<HeaderValue> {
+fn header_value(text: &str) -> io::Result<HeaderValue> {
     HeaderValue::from_bytes(text.as_bytes()).map_err(io::Error::other)
 }
 

@@ -40,8 +40,15 @@ use crate::{
 /// Maximum number of files whose verdicts are remembered.
 const VERDICTS_MAX: usize = 4096;
 
-/// A version of a file: its path, inode, size, and time of change.
-type Version = (PathBuf, u64, u64, i64, i64);
+/// A version of a file.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Version {
+    path: PathBuf,
+    inode: u64,
+    bytes: u64,
+    ctime: i64,
+    ctime_nsec: i64,
+}
 
 pub(super) struct Guard {
     instance: Arc<Instance>,
@@ -66,9 +73,8 @@ pub(super) async fn closed_paths(instance: &Instance, files: &Filesystem) -> io:
 
     let document_root = program.document_root.clone();
     let find = Job::FindUnusedPaths { package: files.package.clone(), document_root, owner: spec.owner() };
-    Ok(serde_json::from_str(
-        &find.run(&spec.config).await.context("cannot read the package's access rules")?,
-    )?)
+    let json = find.run(&spec.config).await.context("cannot read the package's access rules")?;
+    Ok(serde_json::from_str(&json)?)
 }
 
 impl Guard {
@@ -91,11 +97,13 @@ impl Guard {
             return false;
         }
         let decoded = percent_decode_str(encoded).decode_utf8_lossy();
-        let mut forms =
-            vec![decoded.to_string(), normalised(&decoded), normalised(&without_parameters(encoded))];
+        let normal = normalised(&decoded);
         // Apache runs `/a.php` for `/a.php/more`.
-        let script = forms[1].split_once(".php/").map(|(start, _)| format!("{start}.php"));
-        forms.extend(script);
+        let script = normal.split_once(".php/").map(|(start, _)| format!("{start}.php"));
+        let mut forms = vec![decoded.to_string(), normal, normalised(&without_parameters(encoded))];
+        if let Some(script) = script {
+            forms.push(script);
+        }
 
         // The former server may have had the application at its root, or below the prefix.
         let is_closed = |path: &str| !path.is_empty() && self.closed.contains(path);
@@ -164,8 +172,14 @@ impl Guard {
         let own_path = path.to_owned();
         let open = move || {
             let file = root.file(&own_path)?;
-            let found = file.metadata()?;
-            let version = (own_path, found.ino(), found.len(), found.ctime(), found.ctime_nsec());
+            let metadata = file.metadata()?;
+            let version = Version {
+                path: own_path,
+                inode: metadata.ino(),
+                bytes: metadata.len(),
+                ctime: metadata.ctime(),
+                ctime_nsec: metadata.ctime_nsec(),
+            };
             io::Result::Ok((Arc::new(OpenFile::new(file)), version))
         };
         let (file, version) = spawn_blocking(open).await??;
@@ -180,10 +194,13 @@ impl Guard {
             let head = read_head(&own_name, own_file.file())?;
             io::Result::Ok((!is_archive(&head)).then(|| by_content(&own_name, &head).is_some()))
         };
-        let is_private = match spawn_blocking(classify).await?? {
-            _ if is_script(&name) => true,
-            Some(is_private) => is_private,
-            None => self.inspect_archive(&name, file.file(), &version).await?,
+        let verdict_by_head = spawn_blocking(classify).await??;
+        let is_private = if is_script(&name) {
+            true
+        } else if let Some(is_private) = verdict_by_head {
+            is_private
+        } else {
+            self.inspect_archive(&name, file.file(), &version).await?
         };
         if is_private {
             let remedy = "To serve such a file, push with --allow-private PATH";

@@ -80,7 +80,7 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth
 
     let prefix = url_path(&program.prefix).unwrap_or_default();
     if let Some(path) = prepared.launch.ready_path {
-        match get(instance, prepared, &trail(instance, &format!("{prefix}{path}"))).await {
+        match get(instance, prepared, &start_trail(instance, &format!("{prefix}{path}"))).await {
             Ok(answer) if answer.status == StatusCode::OK => {}
             Ok(_) => return Verdict::Bad("the server runs, but could not load the application".into()),
             Err(verdict) => return verdict,
@@ -94,7 +94,12 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth
         HealthKind::Http { path } => format!("{prefix}/{}", path.trim_start_matches('/')),
     };
 
-    let mut trail = trail(instance, &path);
+    check_page(instance, prepared, &path, depth).await
+}
+
+/// Requests a page, and follows its redirects if `depth` says so.
+async fn check_page(instance: &Instance, prepared: &Prepared, path: &str, depth: Depth) -> Verdict {
+    let mut trail = start_trail(instance, path);
     loop {
         let answer = match get(instance, prepared, &trail).await {
             Ok(answer) => answer,
@@ -119,7 +124,7 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth
 }
 
 /// Starts at a path of the application's first host name.
-fn trail(instance: &Instance, path: &str) -> Trail {
+fn start_trail(instance: &Instance, path: &str) -> Trail {
     let order = &instance.spec.order;
     let prefix = url_path(&order.program.prefix).unwrap_or_default();
     let route = |host: &String| Route { host: host.replace('*', "www"), path: prefix.to_string() };
@@ -182,10 +187,10 @@ async fn get(instance: &Instance, prepared: &Prepared, trail: &Trail) -> Result<
 }
 
 async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, trail: &Trail) -> io::Result<Answer> {
-    let request = trail
-        .headers()
-        .into_iter()
-        .fold(Request::get(&trail.target), |request, (name, value)| request.header(name, value));
+    let mut request = Request::get(&trail.target);
+    for (name, value) in trail.headers() {
+        request = request.header(name, value);
+    }
     let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
 
     let (mut sender, connection) =
@@ -201,7 +206,9 @@ async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, trail: &Trail) -> 
         for _ in 0..FRAMES_MAX {
             let Ok(Some(Ok(frame))) = tokio::time::timeout(patience, body.frame()).await else { break };
             is_empty &= frame.data_ref().is_none_or(|data| data.trim_ascii().is_empty());
-            patience = if is_empty { patience } else { NEXT_FRAME_WITHIN };
+            if !is_empty {
+                patience = NEXT_FRAME_WITHIN;
+            }
         }
 
         Ok(Answer { status: head.status, headers: head.headers, is_empty })

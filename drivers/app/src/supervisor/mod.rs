@@ -142,7 +142,11 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
     if instance.spec.order.work == Work::Stage {
         tokio::select! {
             staged = stage(instance) => {
-                instance.finish(staged.map_or_else(|error| failed(Text::of(&error)), |()| InstanceRun::Succeeded))?;
+                let ended = match staged {
+                    Ok(()) => InstanceRun::Succeeded,
+                    Err(error) => failed(Text::of(&error)),
+                };
+                instance.finish(ended)?;
             }
             _ = terminate.recv() => return Ok(()),
         }
@@ -158,7 +162,7 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
         Err(error) => Some(failed(Text::of(&error))),
         Ok(prepared) => tokio::select! {
             ended = work(instance, prepared) => Some(ended.unwrap_or_else(|error| failed(Text::of(&error)))),
-            why = broken(instance, prepared) => {
+            why = until_broken(instance, prepared) => {
                 instance.log.note(&why);
                 None
             }
@@ -176,8 +180,9 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
         prepared.sandbox.kill_processes().await;
         if let Some(syncer) = &prepared.syncer
             && let Err(error) = syncer.sync().await
+            && ended.is_some()
         {
-            ended = ended.map(|_| failed(Text::of(&error)));
+            ended = Some(failed(Text::of(&error)));
         }
     }
 
@@ -266,7 +271,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
 
     let closed = guard::closed_paths(instance, &files).await?;
     let entry_point = image::EntryPoint::of(instance, &files);
-    let first = entry_point.as_ref().map(|_| &launch.process);
+    let first = entry_point.is_some().then_some(&launch.process);
     let sandbox = Sandbox::create(instance, files.binds, first).await.context("cannot create the sandbox")?;
 
     if spec.order.card.is_some() {
@@ -316,23 +321,26 @@ async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceR
 
     if exit.code == 0 {
         prepared.sandbox.kill_processes().await;
-        let from = instance.paths.root().join(relative(CODE_DIR)?);
-        let to = instance.paths.result();
-        let mib_max = spec.build_mib(spec.config.limits.unpacked_mib);
-        let pack = async {
-            let paths = &instance.paths;
-            filesystem::mount_temporary(paths.new_image(), paths.result_disk(), 2 * mib_max + 64).await?;
-            Job::Pack(Transfer { from, to, owner: spec.owner(), mib_max }).run(&spec.config).await?;
-            filesystem::flush(paths.result_disk()).await
-        };
-        pack.await.context("cannot pack the build's result")?;
+        let code = instance.paths.root().join(relative(CODE_DIR)?);
+        pack_result(instance, code).await.context("cannot pack the build's result")?;
     }
 
     Ok(outcome(exit.code, exit.cause("the build", texts::build_exited)))
 }
 
+/// Packs the directory `code` onto a disk of its own.
+async fn pack_result(instance: &Instance, code: PathBuf) -> io::Result<()> {
+    let Instance { spec, paths, .. } = instance;
+    let mib_max = spec.build_mib(spec.config.limits.unpacked_mib);
+    filesystem::mount_temporary(paths.new_image(), paths.result_disk(), 2 * mib_max + 64).await?;
+
+    let transfer = Transfer { from: code, to: paths.result(), owner: spec.owner(), mib_max };
+    Job::Pack(transfer).run(&spec.config).await?;
+    filesystem::flush(paths.result_disk()).await
+}
+
 /// Waits until the instance is so broken that it must be replaced, and returns the reason.
-async fn broken(instance: &Instance, prepared: &Prepared) -> String {
+async fn until_broken(instance: &Instance, prepared: &Prepared) -> String {
     let lost_share = async {
         loop {
             sleep(SHARE_CHECK_INTERVAL).await;

@@ -113,7 +113,11 @@ impl Network {
     /// Listens at 127.0.0.1, and at ::1 if the kernel has IPv6.
     pub(super) fn listen_at_localhost(&self, port: u16) -> io::Result<Vec<TcpListener>> {
         let v6 = self.listen((std::net::Ipv6Addr::LOCALHOST, port).into()).ok();
-        Ok([self.listen((Ipv4Addr::LOCALHOST, port).into())?].into_iter().chain(v6).collect())
+        let v4 = self.listen((Ipv4Addr::LOCALHOST, port).into())?;
+        Ok(match v6 {
+            Some(v6) => vec![v4, v6],
+            None => vec![v4],
+        })
     }
 }
 
@@ -177,12 +181,17 @@ pub(super) fn ports(process: Pid, state: TcpState) -> Vec<u16> {
         fs::read_to_string(format!("/proc/{}/net/{table}", process.as_raw_nonzero())).unwrap_or_default()
     };
 
-    let port = |line: &str| {
-        let fields: Vec<&str> = line.split_whitespace().take(4).collect();
-        if u8::from_str_radix(fields.get(3)?, 16) != Ok(state as u8) {
-            return None;
-        }
-        u16::from_str_radix(fields.get(1)?.rsplit(':').next()?, 16).ok()
-    };
-    (read("tcp") + &read("tcp6")).lines().filter_map(port).collect()
+    let tables = read("tcp") + &read("tcp6");
+    tables.lines().filter_map(|line| local_port(line, state)).collect()
+}
+
+/// The local port of a socket in `state`. A line starts with a number, the local and the remote address, and the state,
+/// as in `0: 0100007F:1F90 00000000:0000 0A`.
+fn local_port(line: &str, state: TcpState) -> Option<u16> {
+    let fields: Vec<&str> = line.split_whitespace().take(4).collect();
+    let [_number, local, _remote, socket_state] = fields[..] else { return None };
+    if u8::from_str_radix(socket_state, 16) != Ok(state as u8) {
+        return None;
+    }
+    u16::from_str_radix(local.rsplit(':').next()?, 16).ok()
 }

@@ -44,9 +44,8 @@ const NOTES_MAX: usize = 200;
 /// Waits for the share's server on this node, and mounts its file system directly. Returns `None` if the
 /// instance has no share on this node.
 pub(super) async fn attach(instance: &Instance) -> io::Result<Option<Arc<Syncer>>> {
-    let (Some(share), at) = (&instance.spec.inputs.local_share, instance.paths.local_share()) else {
-        return Ok(None);
-    };
+    let Some(share) = &instance.spec.inputs.local_share else { return Ok(None) };
+    let at = instance.paths.local_share();
     fs::create_dir(&at)?;
 
     loop {
@@ -102,8 +101,13 @@ pub(super) async fn merge(instance: &Instance, files: &Filesystem) -> io::Result
         Err(error) => return Err(error).context("cannot merge the package into the application's files"),
     };
 
-    report.notes.iter().take(NOTES_MAX).for_each(|note| instance.log.note(note));
-    report.refusal.map_or(Ok(()), |why| Err(io::Error::other(why)))
+    for note in report.notes.iter().take(NOTES_MAX) {
+        instance.log.note(note);
+    }
+    match report.refusal {
+        Some(why) => Err(io::Error::other(why)),
+        None => Ok(()),
+    }
 }
 
 pub(super) async fn run(instance: &Instance, files: &Filesystem, operation: Operation) -> io::Result<String> {
@@ -133,7 +137,7 @@ pub(super) async fn mount(instance: &Instance, files: &Filesystem) -> io::Result
 
     let mount = |path: &str| {
         // A container image has no package, so the path that usually holds the package is stored like any other persistent path.
-        let is_plain = files.account.is_some() || files.image.is_some() && path != HOME_DIR;
+        let is_plain = files.account.is_some() || (files.image.is_some() && path != HOME_DIR);
         let directory = if is_plain { format!("{DIRECTORY}/{PATHS}{path}") } else { directory_of(path) };
         Mount { path: path.into(), share: persistence.share, directory }
     };
@@ -169,15 +173,16 @@ pub(super) async fn inherited(instance: &Instance) -> io::Result<Vec<Mount>> {
     let dir = instance.spec.share_dir(share)?;
     let find = move || {
         let tree = Tree::without_links(&dir, None)?;
-        let is_there = |path: &String| !Path::new(path).starts_with(DIRECTORY) && tree.dir(path).is_ok();
-        io::Result::Ok(inherited.into_iter().filter(is_there).collect::<Vec<_>>())
+        let is_left_on_share =
+            |path: &String| !Path::new(path).starts_with(DIRECTORY) && tree.dir(path).is_ok();
+        io::Result::Ok(inherited.into_iter().filter(is_left_on_share).collect::<Vec<_>>())
     };
 
     let mut paths = spawn_blocking(find).await??;
     paths.retain(|path| order.mounts.iter().all(|mount| mount.path != *path));
-    paths
-        .iter()
-        .for_each(|path| instance.log.note(&format!("{path} has the files that the share already had")));
+    for path in &paths {
+        instance.log.note(&format!("{path} has the files that the share already had"));
+    }
 
     let mount = |path: String| Mount { directory: path.trim_start_matches('/').into(), path, share };
     Ok(paths.into_iter().map(mount).collect())
@@ -196,8 +201,13 @@ pub(super) struct Syncer {
 
 impl Syncer {
     fn new(dir: File) -> Self {
-        let (started, finished, is_wanted, has_failed) = Default::default();
-        Self { dir: Arc::new(dir), started, finished, is_wanted, has_failed }
+        Self {
+            dir: Arc::new(dir),
+            started: AtomicU64::new(0),
+            finished: Mutex::new(0),
+            is_wanted: AtomicBool::new(false),
+            has_failed: Arc::default(),
+        }
     }
 
     /// Returns when all that was written before the call is durable.
@@ -212,10 +222,10 @@ impl Syncer {
             *finished = number;
         }
 
-        match self.has_failed.load(SeqCst) {
-            true => Err(io::Error::other("the share's file system has lost writes")),
-            false => Ok(()),
+        if self.has_failed.load(SeqCst) {
+            return Err(io::Error::other("the share's file system has lost writes"));
         }
+        Ok(())
     }
 
     /// Schedules a sync within a second.
@@ -229,7 +239,8 @@ impl Syncer {
         loop {
             super::next_second().await;
             idle_s += 1;
-            if self.is_wanted.swap(false, SeqCst) || idle_s >= IDLE_SYNC_S {
+            let is_wanted = self.is_wanted.swap(false, SeqCst);
+            if is_wanted || idle_s >= IDLE_SYNC_S {
                 idle_s = 0;
                 self.sync().await?;
             }

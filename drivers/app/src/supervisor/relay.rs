@@ -79,7 +79,9 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
             continue;
         }
 
-        instance.network.listen_at_localhost(port)?.into_iter().for_each(|listener| proxy.serve(listener));
+        for listener in instance.network.listen_at_localhost(port)? {
+            proxy.serve(listener);
+        }
         for path in sockets {
             let (_dir, path) = files.root.entry(path)?;
             remove_any(&path)?;

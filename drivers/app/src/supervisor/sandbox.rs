@@ -162,9 +162,10 @@ impl Sandbox {
 
     /// Waits until the sandbox has ended, after which no process can be started in it.
     pub(super) async fn ended(&self) {
-        match self.has_entry_point {
-            true => self.is_spent.notified().await,
-            false => self.first_ended().await,
+        if self.has_entry_point {
+            self.is_spent.notified().await;
+        } else {
+            self.first_ended().await;
         }
     }
 
@@ -278,11 +279,14 @@ impl Running<'_> {
         let signal = status.and_then(WaitStatus::terminating_signal);
         let code =
             status.and_then(WaitStatus::exit_status).or(signal.map(|signal| 128 + signal)).unwrap_or(255);
-        let description = match signal {
-            _ if code != 0 && self.ran_out_of_memory() => Some(self.sandbox.instance.out_of_memory()),
-            Some(signal) => Some(format!("was killed by signal {signal}")),
-            None if code == 127 => Some("exited with status 127: a command was not found".into()),
-            None => None,
+        let description = if code != 0 && self.ran_out_of_memory() {
+            Some(self.sandbox.instance.out_of_memory())
+        } else if let Some(signal) = signal {
+            Some(format!("was killed by signal {signal}"))
+        } else if code == 127 {
+            Some("exited with status 127: a command was not found".into())
+        } else {
+            None
         };
         Exit { code, description }
     }
@@ -292,13 +296,10 @@ impl Instance {
     pub(super) fn out_of_memory(&self) -> String {
         let name = &self.spec.order.name;
         let mib = self.spec.order.memory_mib;
-        let service = self
-            .spec
-            .order
-            .service
-            .as_ref()
-            .map(|service| format!(" --service {service}"))
-            .unwrap_or_default();
+        let service = match &self.spec.order.service {
+            Some(service) => format!(" --service {service}"),
+            None => String::new(),
+        };
         format!(
             "ran out of memory ({mib} MiB); give it more: scpctl app scale {name} --memory {}MiB",
             2 * mib

@@ -27,9 +27,8 @@ const MEMORY_INTERVAL_S: u32 = 5;
 /// variables.
 pub(super) fn reveal_arguments(order: &mut EnsureInstance) {
     for (name, service) in &mut order.program.services {
-        for argument in
-            service.entrypoint.iter_mut().chain(&mut service.command).flatten().chain(&mut service.check.test)
-        {
+        let command_line = service.entrypoint.iter_mut().chain(&mut service.command).flatten();
+        for argument in command_line.chain(&mut service.check.test) {
             if argument.starts_with(ARGUMENT_PREFIX)
                 && let Some(value) = order.env.get(&format!("{name}/{argument}"))
             {
@@ -87,16 +86,16 @@ fn report(instance: &Instance, failure: Option<&Text>) {
 
 /// Reports the service's health. As under Docker, an unhealthy service keeps running.
 async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
-    let own = prepared.entry_point.as_ref().and_then(|entry_point| entry_point.check.as_ref());
-    if own.is_none() && prepared.front.is_none() {
+    let image_check = prepared.entry_point.as_ref().and_then(|entry_point| entry_point.check.as_ref());
+    if image_check.is_none() && prepared.front.is_none() {
         settle(prepared).await;
         report(instance, None);
         std::future::pending::<Infallible>().await;
     }
 
     let silence = instance.spec.config.limits.silence;
-    let (interval, tolerance) =
-        own.map_or((silence / CHECKS_IN_SILENCE, silence / 3), |check| (check.interval, check.fails_after));
+    let (interval, tolerance) = image_check
+        .map_or((silence / CHECKS_IN_SILENCE, silence / 3), |check| (check.interval, check.fails_after));
     let mut is_first = true;
     loop {
         // During startup, the check needs a healthy response. Afterwards any response suffices, even an error
@@ -106,21 +105,24 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
         let limit = if is_first { web::start_timeout(instance, prepared) } else { tolerance };
         let mut why = Text::from("it does not respond");
         let is_late = tokio::select! {
-            () = pass(instance, prepared, is_enough, depth, &mut why) => false,
+            () = until_passed(instance, prepared, is_enough, depth, &mut why) => false,
             () = patience::used_up(prepared.sandbox.group(), limit) => true,
         };
 
         if is_late {
             report(instance, Some(&why));
-            while timeout(silence.max(limit), pass(instance, prepared, is_enough, depth, &mut why))
-                .await
-                .is_err()
-            {}
+            loop {
+                let passed = until_passed(instance, prepared, is_enough, depth, &mut why);
+                if timeout(silence.max(limit), passed).await.is_ok() {
+                    break;
+                }
+            }
         }
 
-        if std::mem::take(&mut is_first) || is_late {
+        if is_first || is_late {
             report(instance, None);
         }
+        is_first = false;
         sleep(interval.max(BAD_INTERVAL)).await;
     }
 }
@@ -147,7 +149,7 @@ async fn settle(prepared: &Prepared) {
 }
 
 /// Repeats the check until it passes. `why` has the last failure.
-async fn pass(
+async fn until_passed(
     instance: &Instance,
     prepared: &Prepared,
     is_enough: fn(&Verdict) -> bool,

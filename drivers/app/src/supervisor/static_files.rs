@@ -155,18 +155,26 @@ fn open_as(reader: &Reader, root: &Tree, dir: &str, path: &Path) -> io::Result<(
     }
 
     let groups: Vec<Gid> = user.groups.iter().map(|id| Gid::from_raw(first_id + id)).collect();
-    let opened = (|| {
-        set_thread_groups(&groups)?;
-        set_thread_res_gid(None, Gid::from_raw(first_id + user.gid), None)?;
-        set_thread_res_uid(None, Uid::from_raw(first_id + user.uid), None)?;
-        let file = root.file(path)?;
-        let metadata = file.metadata()?;
-        Ok((OpenFile(Some(file)), metadata))
-    })();
+    let uid = Uid::from_raw(first_id + user.uid);
+    let gid = Gid::from_raw(first_id + user.gid);
+    let opened = set_thread_user(uid, gid, &groups).and_then(|()| open_file(root, path));
 
+    // Become the root user again even after an error, because the thread is reused.
     set_thread_res_uid(None, Uid::ROOT, None)?;
     set_thread_res_gid(None, Gid::ROOT, None)?;
     opened
+}
+
+fn set_thread_user(uid: Uid, gid: Gid, groups: &[Gid]) -> io::Result<()> {
+    set_thread_groups(groups)?;
+    set_thread_res_gid(None, gid, None)?;
+    Ok(set_thread_res_uid(None, uid, None)?)
+}
+
+fn open_file(root: &Tree, path: &Path) -> io::Result<(OpenFile, Metadata)> {
+    let file = root.file(path)?;
+    let metadata = file.metadata()?;
+    Ok((OpenFile::new(file), metadata))
 }
 
 /// Parses a single range within the file. For anything else, the entire file is sent.

@@ -4,7 +4,7 @@ use std::{
     fs::File,
     io::{self, IoSliceMut},
     mem::MaybeUninit,
-    os::fd::OwnedFd,
+    os::fd::{AsRawFd, OwnedFd},
     time::Duration,
 };
 
@@ -12,7 +12,7 @@ use rustix::{
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
     termios::{Winsize, tcsetwinsize},
 };
-use scp_sandbox::ProcessOutput;
+use scp_sandbox::{Process, ProcessOutput};
 use tokio::{
     io::{AsyncWriteExt, Interest, copy},
     net::{UnixListener, UnixStream, unix::pipe},
@@ -39,8 +39,8 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
 
     let console = UnixListener::bind(through(&dir).join("console.sock"))?;
     // Go through /proc, so that the path fits in a socket address wherever the directory is.
-    let path =
-        format!("/proc/{}/fd/{}/console.sock", std::process::id(), std::os::fd::AsRawFd::as_raw_fd(&dir));
+    let path = format!("/proc/{}/fd/{}/console.sock", std::process::id(), dir.as_raw_fd());
+
     let process = &prepared.launch.process;
     let entered = running_service(instance)?;
     if entered.is_none()
@@ -49,19 +49,15 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
         let note = format!("Service {name} is not running. This is a new sandbox with its files.\r\n");
         client.write_all(note.as_bytes()).await?;
     }
+
     // Use the running service's sandbox, if there is one. That sandbox outlives the terminal, so the command
     // is ended by SIGHUP when the terminal closes.
     let sandbox = entered.as_ref().unwrap_or(&instance.paths.sandbox);
     let mut running =
         prepared.sandbox.start_in(sandbox, process, ProcessOutput::Terminal(path.into())).await?;
+
     let master = receive_descriptor(&console.accept().await?.0).await?;
-    let size = |name: &str, default| {
-        process.environment.get(name).and_then(|value| value.parse().ok()).unwrap_or(default)
-    };
-    tcsetwinsize(
-        &master,
-        Winsize { ws_row: size("LINES", 24), ws_col: size("COLUMNS", 80), ws_xpixel: 0, ws_ypixel: 0 },
-    )?;
+    set_window_size(&master, process)?;
     rustix::io::ioctl_fionbio(&master, true)?;
     let mut keyboard = pipe::Sender::from_owned_fd_unchecked(master.try_clone()?)?;
     let mut screen = pipe::Receiver::from_owned_fd_unchecked(master)?;
@@ -82,6 +78,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
             sleep(HANGUP_POLL).await;
         }
     };
+
     let mut is_flushed = false;
     let exit = tokio::select! {
         exit = running.exit() => exit,
@@ -89,11 +86,21 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
         never = input => never,
         () = hangup => return Err(io::Error::other(scp_model::texts::task_terminal_closed())),
     };
+
     prepared.sandbox.kill_processes().await;
     if !is_flushed {
         let _ = timeout(FLUSH_WITHIN, output).await;
     }
     Ok(exit)
+}
+
+fn set_window_size(master: &OwnedFd, process: &Process) -> io::Result<()> {
+    let size = |name: &str, default| {
+        process.environment.get(name).and_then(|value| value.parse().ok()).unwrap_or(default)
+    };
+    let window =
+        Winsize { ws_row: size("LINES", 24), ws_col: size("COLUMNS", 80), ws_xpixel: 0, ws_ypixel: 0 };
+    Ok(tcsetwinsize(master, window)?)
 }
 
 /// The sandbox name of the Compose service that the user has selected, if that service is running.

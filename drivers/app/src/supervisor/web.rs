@@ -77,7 +77,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
         watch.end_and_pause(&why, &mut backoff).await;
     };
 
-    watch.healthy();
+    watch.report_healthy();
     let never = tokio::select! {
         never = watch.keep_running(running) => never,
         never = watch.measure() => never,
@@ -90,6 +90,7 @@ fn process_ended(exit: &Exit) -> Text {
     exit.cause("the process", texts::process_exited)
 }
 
+/// Runs `work`, and fails if `deadline` completes first.
 async fn before<T>(deadline: impl Future<Output = ()>, work: impl Future<Output = T>) -> Result<T, ()> {
     tokio::select! {
         done = work => Ok(done),
@@ -152,6 +153,13 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
     Err(Text::from(format!("it was not healthy within {} s", limit.as_secs())).colon(&cause))
 }
 
+/// A reading of the sandbox's counters.
+struct Sample {
+    at: Instant,
+    cpu_time: Duration,
+    oom_kills: u64,
+}
+
 /// Watches the process, and reports its state.
 struct Watch<'a> {
     instance: &'a Instance,
@@ -168,14 +176,14 @@ impl<'a> Watch<'a> {
         let _ = self.instance.report(run);
     }
 
-    fn healthy(&self) {
+    fn report_healthy(&self) {
         if !self.is_healthy.replace(true) {
             self.instance.log.note("healthy");
             self.report(&InstanceRun::Healthy(self.meter.borrow().load()));
         }
     }
 
-    fn unhealthy(&self, why: &Text) {
+    fn report_unhealthy(&self, why: &Text) {
         self.is_healthy.set(false);
         self.report(&self.instance.unhealthy(why));
     }
@@ -188,14 +196,11 @@ impl<'a> Watch<'a> {
             return Err(why);
         }
 
-        self.unhealthy(&why);
+        self.report_unhealthy(&why);
         loop {
-            match timeout(
-                start_timeout(self.instance, self.prepared),
-                health::check(self.instance, self.prepared, Depth::Redirects),
-            )
-            .await
-            {
+            let limit = start_timeout(self.instance, self.prepared);
+            let check = health::check(self.instance, self.prepared, Depth::Redirects);
+            match timeout(limit, check).await {
                 Ok(Verdict::Good) => return Ok(()),
                 Ok(Verdict::Broken(_)) => sleep(BAD_INTERVAL).await,
                 Ok(Verdict::Bad(_) | Verdict::Silent(_)) | Err(_) => return Err(why),
@@ -204,7 +209,7 @@ impl<'a> Watch<'a> {
     }
 
     async fn end_and_pause(&self, why: &Text, backoff: &mut Duration) {
-        self.unhealthy(why);
+        self.report_unhealthy(why);
         self.instance.is_starting.store(true, Relaxed);
         self.prepared.sandbox.kill_processes().await;
         self.instance.log.note(why);
@@ -212,7 +217,9 @@ impl<'a> Watch<'a> {
         sleep(*backoff).await;
         *backoff = BACKOFF.after(Some(*backoff));
 
-        if let (Some(_), Ok(text)) = (&self.prepared.entry_point, serde_json::to_vec(backoff)) {
+        if self.prepared.entry_point.is_some()
+            && let Ok(text) = serde_json::to_vec(backoff)
+        {
             // Ignore errors: if the disk is full, the next restart delay is merely shorter.
             let _ = fs::write(self.instance.paths.backoff(), text);
         }
@@ -251,13 +258,13 @@ impl<'a> Watch<'a> {
                 deadline = Instant::now() + silence;
             }
 
-            let mut answer = pin!(self.answer());
+            let mut answer = pin!(self.until_answered());
             let answer = match timeout(silence / 3, &mut answer).await {
                 Ok(answer) => answer,
                 Err(_) => {
                     if self.is_healthy.get() {
                         let why = self.silent_for(silence / 3);
-                        self.unhealthy(&why);
+                        self.report_unhealthy(&why);
                         self.instance.log.note(&format!("health check: {why}"));
                     }
 
@@ -276,7 +283,7 @@ impl<'a> Watch<'a> {
             }
 
             complaint = answer;
-            self.healthy();
+            self.report_healthy();
         }
     }
 
@@ -296,7 +303,7 @@ impl<'a> Watch<'a> {
     }
 
     /// Repeats the health check until the process responds. Returns the reason if the response is unhealthy.
-    async fn answer(&self) -> Option<Text> {
+    async fn until_answered(&self) -> Option<Text> {
         let mut pause = SILENT_INTERVAL;
         loop {
             match health::check(self.instance, self.prepared, Depth::FirstResponse).await {
@@ -311,22 +318,26 @@ impl<'a> Watch<'a> {
     /// Measures the load. Also logs when the kernel kills a worker, which the main process survives.
     async fn measure(&self) -> Infallible {
         let sandbox = &self.prepared.sandbox;
-        let sample = || (Instant::now(), sandbox.group().cpu_time().unwrap_or_default(), sandbox.oom_kills());
+        let sample = || Sample {
+            at: Instant::now(),
+            cpu_time: sandbox.group().cpu_time().unwrap_or_default(),
+            oom_kills: sandbox.oom_kills(),
+        };
         let mut before = sample();
         loop {
             super::next_second().await;
             let now = sample();
             let load = self.meter.borrow().load();
             self.meter.borrow_mut().record(
-                now.1.saturating_sub(before.1),
-                now.0 - before.0,
+                now.cpu_time.saturating_sub(before.cpu_time),
+                now.at - before.at,
                 self.instance.spec.order.vcpus,
             );
 
             if self.is_healthy.get() && self.meter.borrow().load() != load {
                 self.report(&InstanceRun::Healthy(self.meter.borrow().load()));
             }
-            if self.is_healthy.get() && now.2 > before.2 {
+            if self.is_healthy.get() && now.oom_kills > before.oom_kills {
                 self.instance.log.note(&format!("a process {}", self.instance.out_of_memory()));
             }
             before = now;
@@ -372,8 +383,8 @@ pub(super) async fn stop(instance: &Instance, prepared: &Prepared) {
     }
 
     if let Some(entry_point) = &prepared.entry_point {
-        let _ = timeout_at(deadline.max(Instant::now() + EXIT_WITHIN.min(drain)), entry_point.stop(sandbox))
-            .await;
+        let exit_deadline = deadline.max(Instant::now() + EXIT_WITHIN.min(drain));
+        let _ = timeout_at(exit_deadline, entry_point.stop(sandbox)).await;
         return;
     }
 

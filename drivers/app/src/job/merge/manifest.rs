@@ -57,20 +57,28 @@ pub(super) enum Entry {
 impl Entry {
     /// Reads the entry at `path`, without following a symlink at its end.
     pub(super) fn read(path: &Path) -> io::Result<Self> {
-        let read = || match fs::symlink_metadata(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::Absent),
-            Err(error) => Err(error),
-            Ok(found) if found.is_dir() => Ok(Self::Directory),
-            Ok(found) if found.is_symlink() => Ok(Self::Link(StoredPath(fs::read_link(path)?))),
-            Ok(found) if found.is_file() => {
-                let mut hash = IoWrapper(Sha256::new());
-                io::copy(&mut BufReader::with_capacity(1 << 16, File::open(path)?), &mut hash)?;
-                let sha256 = Digest(hash.0.finalize().into()).to_string();
-                Ok(Self::File { sha256, is_executable: found.mode() & 0o111 != 0 })
-            }
-            Ok(_) => Ok(Self::Special),
+        Self::inspect(path).context(path.display())
+    }
+
+    fn inspect(path: &Path) -> io::Result<Self> {
+        let metadata = match fs::symlink_metadata(path) {
+            Ok(metadata) => metadata,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::Absent),
+            Err(error) => return Err(error),
         };
-        read().context(path.display())
+
+        if metadata.is_dir() {
+            Ok(Self::Directory)
+        } else if metadata.is_symlink() {
+            Ok(Self::Link(StoredPath(fs::read_link(path)?)))
+        } else if metadata.is_file() {
+            let mut hash = IoWrapper(Sha256::new());
+            io::copy(&mut BufReader::with_capacity(1 << 16, File::open(path)?), &mut hash)?;
+            let sha256 = Digest(hash.0.finalize().into()).to_string();
+            Ok(Self::File { sha256, is_executable: metadata.mode() & 0o111 != 0 })
+        } else {
+            Ok(Self::Special)
+        }
     }
 
     /// Compares contents and ignores modes. Installers change modes freely, so a mode alone is not a change
@@ -133,12 +141,18 @@ pub(super) struct Manifest {
 
 impl Manifest {
     pub(super) fn read(path: &Path) -> io::Result<Self> {
-        let (resolved, versions, adopted) = Default::default();
-        let first = Self { format: FORMAT, code: None, previous: None, resolved, versions, adopted };
-        match read_json(path)?.unwrap_or(first) {
-            found if found.format == FORMAT => Ok(found),
-            _ => Err(io::Error::other("a later release of the platform has merged these files")),
+        let manifest = read_json(path)?.unwrap_or(Self {
+            format: FORMAT,
+            code: None,
+            previous: None,
+            resolved: BTreeMap::new(),
+            versions: BTreeMap::new(),
+            adopted: Files::new(),
+        });
+        if manifest.format != FORMAT {
+            return Err(io::Error::other("a later release of the platform has merged these files"));
         }
+        Ok(manifest)
     }
 
     pub(super) fn versions_of(&self, path: &StoredPath) -> &[Entry] {
@@ -177,7 +191,9 @@ impl Manifest {
     }
 
     pub(super) fn finish_merge(&mut self, code: &str, package: Files) {
-        if self.previous.take_if(|previous| previous == code).is_some() {
+        let is_rollback = self.previous.as_deref() == Some(code);
+        if is_rollback {
+            self.previous = None;
             self.resolved.clear();
         }
         self.code = Some(code.into());

@@ -130,7 +130,9 @@ impl Group<'_> {
         };
 
         let services = self.instance.spec.order.program.all_services();
-        tokio::join!(join_all(services.keys().map(|name| self.run_service(name))), control).1
+        let running = join_all(services.keys().map(|name| self.run_service(name)));
+        let (_, failure) = tokio::join!(running, control);
+        failure
     }
 
     fn is_stopping(&self) -> bool {
@@ -148,7 +150,6 @@ impl Group<'_> {
 
     /// Keeps publishing the states of the instance and its services. Returns only when the instance has failed.
     async fn report(&self) -> InstanceRun {
-        let paths = &self.instance.paths;
         let mut reported = None;
         loop {
             let run = self.roster.borrow_mut().state(Instant::now());
@@ -157,17 +158,17 @@ impl Group<'_> {
             }
 
             let current = (run, self.facts());
-            let write = || -> io::Result<()> {
-                replace(&paths.service_facts(), &serde_json::to_vec(&current.1)?)?;
-                self.instance.report(&current.0)
-            };
-
             // If /run is full, the previously reported state remains.
-            if reported.as_ref() != Some(&current) && write().is_ok() {
+            if reported.as_ref() != Some(&current) && self.write_report(&current.0, &current.1).is_ok() {
                 reported = Some(current);
             }
             self.tick().await;
         }
+    }
+
+    fn write_report(&self, run: &InstanceRun, facts: &[ServiceFact]) -> io::Result<()> {
+        replace(&self.instance.paths.service_facts(), &serde_json::to_vec(facts)?)?;
+        self.instance.report(run)
     }
 
     fn facts(&self) -> Vec<ServiceFact> {
@@ -266,7 +267,7 @@ impl Group<'_> {
             }
 
             let is_due = elapsed >= ORDERED_STOP || self.roster.borrow().may_stop(name);
-            if let Some(pid) = unsignalled.take_if(|_| is_due) {
+            if is_due && let Some(pid) = unsignalled.take() {
                 // Ignore the error: the process may already have exited.
                 let _ = kill_process(pid, Signal::TERM);
             }

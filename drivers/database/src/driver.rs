@@ -81,7 +81,7 @@ pub struct Config {
 
 struct Running {
     orders: watch::Sender<Arc<EnsureMember>>,
-    said: watch::Receiver<MemberFact>,
+    latest_fact: watch::Receiver<MemberFact>,
     /// `None` until the engine has been set up for the first time.
     engine: watch::Receiver<Option<Arc<dyn engine::Engine>>>,
     probe: Arc<Probe>,
@@ -251,7 +251,7 @@ impl Databases {
         let engine = self.running_engine(id)?;
         let epochs = (id, Epoch(0))..=(id, Epoch(u64::MAX));
         let member = self.members().range(epochs).next_back().map(|(_, running)| {
-            (running.probe.clone(), running.orders.borrow().clone(), running.said.borrow().run.clone())
+            (running.probe.clone(), running.orders.borrow().clone(), running.latest_fact.borrow().run.clone())
         });
         let (probe, order, run) = member.ok_or_else(|| io::Error::other("it does not run yet"))?;
 
@@ -371,10 +371,10 @@ impl Databases {
                 .map_err(|locked| DriverError::retryable(doing.clone(), locked))?;
         }
 
-        let mut said = self.order(order, doing)?;
-        let has_it =
+        let mut latest_fact = self.send_order(order, doing)?;
+        let is_for_order =
             |fact: &MemberFact| (fact.revision, fact.generation) == (order.revision, order.generation);
-        let fact = match timeout(TAKEN_WITHIN, said.wait_for(has_it)).await {
+        let fact = match timeout(TAKEN_WITHIN, latest_fact.wait_for(is_for_order)).await {
             Ok(Ok(fact)) => fact.clone(),
             Ok(Err(_)) | Err(_) => starting(order),
         };
@@ -382,7 +382,11 @@ impl Databases {
     }
 
     /// Passes the request to the member, and starts the member if it is not running yet.
-    fn order(&self, order: &EnsureMember, doing: String) -> Result<watch::Receiver<MemberFact>, DriverError> {
+    fn send_order(
+        &self,
+        order: &EnsureMember,
+        doing: String,
+    ) -> Result<watch::Receiver<MemberFact>, DriverError> {
         let mut members = self.members();
         let key = (order.database, order.epoch);
         if let Some(running) = members.get(&key).filter(|running| !running.task.is_finished()) {
@@ -391,15 +395,15 @@ impl Databases {
                 return Err(DriverError::Fenced { doing, got: order.revision, granted: known });
             }
             running.orders.send_replace(Arc::new(order.clone()));
-            return Ok(running.said.clone());
+            return Ok(running.latest_fact.clone());
         }
 
-        let (orders, to_do) = watch::channel(Arc::new(order.clone()));
-        let (tells, said) = watch::channel(MemberFact { revision: 0, ..starting(order) });
+        let (orders, order_receiver) = watch::channel(Arc::new(order.clone()));
+        let (fact_sender, latest_fact) = watch::channel(MemberFact { revision: 0, ..starting(order) });
         let engine_log = self.config.paths.member(order.database, order.epoch).join("engine.log");
         let probe = Probe::new(self.config.paths.run.clone(), order.database, engine_log);
 
-        let place = MemberHome {
+        let home = MemberHome {
             probe: probe.clone(),
             paths: self.config.paths.clone(),
             sandboxes: self.sandboxes.clone(),
@@ -411,12 +415,12 @@ impl Databases {
             disk: order.disk,
         };
 
-        let (shows, engine) = watch::channel(None);
-        let tells = Tells { facts: self.facts.clone(), said: tells, engine: shows };
-        let task =
-            MemberThread::start(place, to_do, tells).map_err(|error| DriverError::retryable(doing, error))?;
-        members.insert(key, Running { orders, said: said.clone(), engine, probe, task });
-        Ok(said)
+        let (engine_sender, engine) = watch::channel(None);
+        let tells = Tells { facts: self.facts.clone(), said: fact_sender, engine: engine_sender };
+        let task = MemberThread::start(home, order_receiver, tells)
+            .map_err(|error| DriverError::retryable(doing, error))?;
+        members.insert(key, Running { orders, latest_fact: latest_fact.clone(), engine, probe, task });
+        Ok(latest_fact)
     }
 
     async fn remove(&self, id: ResourceId, up_to: Epoch) -> Result<Vec<Fact>, DriverError> {
@@ -501,8 +505,10 @@ impl Driver for Databases {
         let mut facts = Vec::new();
         for database in parsed_names::<ResourceId>(&self.config.paths.data).unwrap_or_default() {
             for epoch in epochs(&self.config.paths.database(database)) {
-                let known =
-                    self.members().get(&(database, epoch)).map(|running| running.said.borrow().clone());
+                let known = self
+                    .members()
+                    .get(&(database, epoch))
+                    .map(|running| running.latest_fact.borrow().clone());
                 facts.push(Fact::Member(known.unwrap_or_else(|| without_order(database, epoch))));
             }
         }

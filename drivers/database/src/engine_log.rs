@@ -54,12 +54,14 @@ impl Private<'_> {
             return Ok(());
         }
 
-        let stored = || self.keys.open(self.key, &Wrapped(fs::read(self.stored()).ok()?)).ok()?;
-        write_private(memory, read_end(&self.log, STORED_BYTES).ok().or_else(stored).unwrap_or_default())?;
+        let read_stored = || self.keys.open(self.key, &Wrapped(fs::read(self.stored()).ok()?)).ok()?;
+        let last_lines = read_end(&self.log, STORED_BYTES).ok().or_else(read_stored).unwrap_or_default();
+        write_private(memory, last_lines)?;
 
         if !self.log.is_symlink() {
             let link = self.log.with_extension("link");
-            let _ = (fs::remove_file(&link), fs::remove_file(self.log.with_extension("log.1")));
+            let _ = fs::remove_file(&link);
+            let _ = fs::remove_file(self.log.with_extension("log.1"));
             symlink(memory, &link)?;
             fs::rename(link, &self.log)?;
         }
@@ -90,10 +92,10 @@ fn punch_start(log: &fs::File, length: u64) -> io::Result<()> {
 
 /// Rotates a large log to `NAME.log.1`, and preallocates disk space for the next lines.
 pub(crate) fn maintain(log: &Path) -> io::Result<()> {
-    let Ok(seen) = fs::metadata(log) else { return Ok(()) };
+    let Ok(metadata) = fs::metadata(log) else { return Ok(()) };
 
     // Make the log private: error messages quote tenants' rows, and release 0.3 left it world-readable.
-    if seen.mode() & 0o077 != 0 {
+    if metadata.mode() & 0o077 != 0 {
         let private = |path: &Path| fs::set_permissions(path, fs::Permissions::from_mode(0o600));
         let _ = private(&log.with_extension("log.1"));
         private(log)?;
@@ -101,30 +103,31 @@ pub(crate) fn maintain(log: &Path) -> io::Result<()> {
 
     let mut file = fs::File::options().read(true).write(true).open(log)?;
     if log.is_symlink() {
-        let is_large = seen.blocks() * SECTOR_BYTES > 2 * IN_MEMORY_BYTES;
-        return if is_large { punch_start(&file, seen.len()) } else { Ok(()) };
+        let is_large = metadata.blocks() * SECTOR_BYTES > 2 * IN_MEMORY_BYTES;
+        return if is_large { punch_start(&file, metadata.len()) } else { Ok(()) };
     }
 
     let start = after_hole(&file, 0);
-    let bytes = seen.len().saturating_sub(start);
+    let bytes = metadata.len().saturating_sub(start);
     if bytes > BYTES_MAX {
         file.seek(io::SeekFrom::Start(start))?;
         let end = start + io::copy(&mut file, &mut create_private(&log.with_extension("log.1"))?)?;
         // Cut off the start of the file, which only ext4 and XFS support. Truncating the file would lose the
         // lines that were appended since it was copied.
-        fallocate(&file, FallocateFlags::COLLAPSE_RANGE, 0, (end - 1) / seen.blksize() * seen.blksize())
+        let whole_blocks_bytes = (end - 1) / metadata.blksize() * metadata.blksize();
+        fallocate(&file, FallocateFlags::COLLAPSE_RANGE, 0, whole_blocks_bytes)
             .or_else(|_| punch_start(&file, end))?;
-    } else if seen.blocks() * SECTOR_BYTES < bytes + RESERVED_BYTES / 2 {
+    } else if metadata.blocks() * SECTOR_BYTES < bytes + RESERVED_BYTES / 2 {
         // Ignore errors: on a full disk, the space that is already reserved remains.
-        let _ = fallocate(file, FallocateFlags::KEEP_SIZE, seen.len(), RESERVED_BYTES);
+        let _ = fallocate(file, FallocateFlags::KEEP_SIZE, metadata.len(), RESERVED_BYTES);
     }
 
     Ok(())
 }
 
 /// Whether the engine can append to a log, in its reserve or in free space.
-pub(crate) fn has_space(log: &fs::File, seen: &fs::Metadata) -> io::Result<bool> {
-    if seen.blocks() * SECTOR_BYTES >= seen.len() + SPACE_BYTES_MIN {
+pub(crate) fn has_space(log: &fs::File, metadata: &fs::Metadata) -> io::Result<bool> {
+    if metadata.blocks() * SECTOR_BYTES >= metadata.len() + SPACE_BYTES_MIN {
         return Ok(true);
     }
     let disk = rustix::fs::fstatvfs(log)?;

@@ -108,17 +108,17 @@ impl Lease {
         if self.grantee() == primary {
             return Ok(());
         }
-        replace(
-            &self.dir.join(GRANTED_TO),
-            primary.map(|node| node.to_string()).unwrap_or_default().as_bytes(),
-        )
+        let text = primary.map(|node| node.to_string()).unwrap_or_default();
+        replace(&self.dir.join(GRANTED_TO), text.as_bytes())
     }
 
     /// Grants a lease to `primary`, if this replica still follows it.
     pub(crate) fn grant(&self, primary: NodeId) -> io::Result<()> {
-        let check = || match self.grantee() == Some(primary) {
-            true => Ok(()),
-            false => Err(io::Error::other("the member here does not follow that primary")),
+        let check = || {
+            if self.grantee() != Some(primary) {
+                return Err(io::Error::other("the member here does not follow that primary"));
+            }
+            Ok(())
         };
         check()?;
         self.write(GRANTED, since_boot())?;

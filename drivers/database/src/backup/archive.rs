@@ -103,8 +103,10 @@ impl Keeping {
 
         let holders = self.holders().await?;
         let mut catalog = union(&holders).within(self.site.period);
-        for log in catalog.unarchived(&logs, *start.get_or_insert(end)) {
-            catalog.names.insert(store_log(&self.backup_stores, &self.site, &holders, log).await?);
+        let start = *start.get_or_insert(end);
+        for log in catalog.unarchived(&logs, start) {
+            let stored_name = store_log(&self.backup_stores, &self.site, &holders, log).await?;
+            catalog.names.insert(stored_name);
         }
 
         let checkpoint = name("done", started_at, end) + CHECKPOINT;

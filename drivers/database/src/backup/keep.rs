@@ -134,10 +134,11 @@ impl Keeper {
         let until = keeping.archive(&mut None).await?;
         let archived = keeping.archived.borrow().clone().expect("a round publishes its catalog");
         let catalog = archived.catalog.clone().within(Period { until: Some(until), ..keeping.site.period });
-        match catalog.newest_full().is_some_and(|full| catalog.complete_until(full) >= until) {
-            true => Ok(until),
-            false => Err(io::Error::other("its backups have a gap. Try again after the next full backup")),
+        let is_complete = catalog.newest_full().is_some_and(|full| catalog.complete_until(full) >= until);
+        if !is_complete {
+            return Err(io::Error::other("its backups have a gap. Try again after the next full backup"));
         }
+        Ok(until)
     }
 
     pub(crate) fn rehearsal(&self) -> Option<UpgradeReport> {
@@ -145,8 +146,12 @@ impl Keeper {
     }
 
     pub(crate) fn want(&self, wanted: BackupSpec) {
-        if self.keeping.wanted.send_if_modified(|before| std::mem::replace(before, wanted.clone()) != wanted)
-        {
+        let has_changed = self.keeping.wanted.send_if_modified(|current| {
+            let has_changed = *current != wanted;
+            *current = wanted;
+            has_changed
+        });
+        if has_changed {
             self.keeping.archive_now.notify_one();
         }
     }

@@ -104,7 +104,7 @@ impl ArchiveListing {
                 latest_log_at = log_at;
                 progressed_at = Instant::now();
             } else if progressed_at.elapsed() > ARCHIVE_STALLED_AFTER {
-                return Err(self.behind(spec));
+                return Err(self.behind_error(spec));
             }
 
             sleep(POLL.pause(polls / 4)).await;
@@ -125,7 +125,7 @@ impl ArchiveListing {
         newest.filter(|(name, _)| name.ends_with(HALF)).map_or(0, |(_, stored)| stored.bytes)
     }
 
-    fn behind(&self, spec: &Database) -> io::Error {
+    fn behind_error(&self, spec: &Database) -> io::Error {
         let cause = match self.until(spec) {
             Some(until) => format!("its archive on the servers that are up ends at {}", text(until)),
             None => "no server that is up has a full backup of it".to_owned(),
@@ -139,7 +139,7 @@ impl ArchiveListing {
     /// `spec` must be read after the listing, because it tells which version wrote each file.
     pub fn chains(&self, spec: &Database, sent: Option<ChainRange>, at: Timestamp) -> io::Result<Vec<Chain>> {
         let size = |name: &str| self.stored(name).map_or(0, |stored| stored.bytes);
-        chain::to_send(&self.catalog, spec, sent, at, size).ok_or_else(|| self.behind(spec))
+        chain::to_send(&self.catalog, spec, sent, at, size).ok_or_else(|| self.behind_error(spec))
     }
 
     /// The database's description to store with a chain. `main_schema` comes from the replicated state.

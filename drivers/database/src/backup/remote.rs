@@ -86,8 +86,9 @@ impl BackupStores {
                 Sha256::new().chain_update(id.to_string()).chain_update(place.node.to_string()).finalize();
             // Rank the primary's server last, but do not exclude it: in a city with one server, local backups
             // still protect against mistakes.
-            let role = members.get(&place.node).map_or(0, |is_primary| 1 + u8::from(*is_primary));
-            (role, draw)
+            let is_member = members.contains_key(&place.node);
+            let is_primary = members.get(&place.node) == Some(&true);
+            (is_member, is_primary, draw)
         });
         nodes.truncate(HOLDERS);
         nodes
@@ -106,10 +107,8 @@ impl BackupStores {
 
     async fn lines(&self, place: NodeAddress, id: ResourceId, request: &str) -> io::Result<BTreeSet<String>> {
         let mut text = String::new();
-        timeout(LISTED_WITHIN, async {
-            self.ask(place, id, &[request]).await?.read_to_string(&mut text).await
-        })
-        .await??;
+        let read = async { self.ask(place, id, &[request]).await?.read_to_string(&mut text).await };
+        timeout(LISTED_WITHIN, read).await??;
 
         // The empty line at the end marks the list as complete.
         let list =
@@ -144,9 +143,8 @@ impl BackupStores {
         let mut others = self.nodes.borrow().up.clone();
         let request = format!("archive {id}");
         others.retain(|place| place.node != self.way.me);
-        let _ =
-            timeout(HINTED_WITHIN, join_all(others.into_iter().map(|place| self.way.ask(place, &request))))
-                .await;
+        let requests = join_all(others.into_iter().map(|place| self.way.ask(place, &request)));
+        let _ = timeout(HINTED_WITHIN, requests).await;
     }
 
     /// Announces the size of upcoming files, so that the backup server can choose a disk for them. Release
@@ -177,18 +175,18 @@ impl BackupStores {
         members: &BTreeMap<NodeId, bool>,
     ) -> io::Result<Vec<Kept>> {
         let mut kept = Vec::new();
-        let mut trouble = None;
+        let mut last_error = None;
         for place in self.holders(id, members) {
             match self.list(place, id).await {
                 Ok(list) => kept.push(list),
-                Err(error) => trouble = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
 
-        match (kept.is_empty(), trouble) {
-            (true, trouble) => Err(trouble.unwrap_or_else(|| io::Error::other("no server is up"))),
-            (false, _) => Ok(kept),
+        if kept.is_empty() {
+            return Err(last_error.unwrap_or_else(|| io::Error::other("no server is up")));
         }
+        Ok(kept)
     }
 
     /// Lists the backups that remain on nodes that may no longer store them.
@@ -239,12 +237,9 @@ impl BackupStores {
         let own = timeout(HINTED_WITHIN, self.list(others.remove(index), id)).await??;
         let listed =
             join_all(others.into_iter().map(|other| timeout(HINTED_WITHIN, self.list(other, id)))).await;
-        Ok(union(listed.iter().flatten().flatten()).count_lacking(
-            own.names,
-            now(),
-            spec.period(),
-            &spec.moments_to_keep(),
-        ))
+        // Skip the servers that timed out or failed.
+        let elsewhere = union(listed.iter().flatten().flatten());
+        Ok(elsewhere.count_lacking(own.names, now(), spec.period(), &spec.moments_to_keep()))
     }
 
     pub(super) async fn put(
@@ -258,7 +253,7 @@ impl BackupStores {
     ) -> io::Result<()> {
         let mut to = self.ask(place, id, &["put", name]).await?;
         let sent = sealed::seal(&keys.current, name, from, &mut to, ended).await;
-        is_kept(to, sent.map(drop)).await
+        confirm_upload(to, sent.map(drop)).await
     }
 
     /// Stores a file, compressed.
@@ -273,7 +268,7 @@ impl BackupStores {
         let mut to = self.ask(place, id, &["put", name]).await?;
         let zstd = Command::from(scp_host::priority::background("zstd"));
         let sent = seal_log(zstd, keys, name, path, &mut to).await;
-        is_kept(to, sent).await
+        confirm_upload(to, sent).await
     }
 
     /// Stores a file that is encrypted already.
@@ -290,7 +285,7 @@ impl BackupStores {
             to.flush().await
         };
         let sent = sent.await;
-        is_kept(to, sent).await
+        confirm_upload(to, sent).await
     }
 
     pub(super) async fn get(
@@ -346,14 +341,15 @@ pub(super) async fn seal_log(
     sealed::seal(&keys.current, name, &mut from, to, ended).await.map(drop)
 }
 
-async fn is_kept(mut by: Box<dyn Stream>, sent: io::Result<()>) -> io::Result<()> {
+/// Waits for the server to confirm an upload, whose sending ended with `sent`.
+async fn confirm_upload(mut server: Box<dyn Stream>, sent: io::Result<()>) -> io::Result<()> {
     let is_closed = |error: &io::Error| {
         matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
     };
 
     let mut answer = String::new();
     let answered = match sent {
-        Ok(()) => by.read_to_string(&mut answer).await.map(drop),
+        Ok(()) => server.read_to_string(&mut answer).await.map(drop),
         Err(error) => Err(error),
     };
     match answered {

@@ -13,7 +13,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 const PIECE_BYTES: usize = 256 << 10;
 const TAG_BYTES: usize = 16;
 const LENGTH_BYTES: u64 = 4;
+/// Distance between the starts of two pieces in a file.
 const STRIDE: u64 = LENGTH_BYTES + (PIECE_BYTES + TAG_BYTES) as u64;
+/// The bit of a piece's length that marks the last piece.
 const LAST: u32 = 1 << 31;
 pub(super) const DAMAGED: &str = "a part of a backup is damaged";
 
@@ -43,14 +45,15 @@ pub(super) fn is_truncated(path: &Path) -> io::Result<bool> {
     let file = fs::File::open(path)?;
     let mut length = [0; 4];
     let size = file.metadata()?.len();
-    let last = NONCE_BYTES as u64 + size.saturating_sub(NONCE_BYTES as u64 + 1) / STRIDE * STRIDE;
-    if size < last + LENGTH_BYTES {
+    let pieces_before_last = size.saturating_sub(NONCE_BYTES as u64 + 1) / STRIDE;
+    let last_offset = NONCE_BYTES as u64 + pieces_before_last * STRIDE;
+    if size < last_offset + LENGTH_BYTES {
         return Ok(true);
     }
 
-    file.read_exact_at(&mut length, last)?;
-    let ends_here = |(bytes, is_last)| is_last && last + LENGTH_BYTES + bytes as u64 == size;
-    Ok(!piece(u32::from_be_bytes(length)).is_ok_and(ends_here))
+    file.read_exact_at(&mut length, last_offset)?;
+    let Ok((bytes, is_last)) = piece(u32::from_be_bytes(length)) else { return Ok(true) };
+    Ok(!is_last || last_offset + LENGTH_BYTES + bytes as u64 != size)
 }
 
 /// Reads until the piece is full or the input ends.
@@ -71,27 +74,28 @@ pub async fn seal(
     let mut sealer = Encryptor::new(&key(secret), &nonce);
     to.write_all(&nonce).await?;
 
-    let mut now = Vec::new();
+    // Read one piece ahead, to know which one is the last.
+    let mut current = Vec::new();
     let mut next = Vec::new();
     let mut total = 0;
-    fill(from, &mut now).await?;
+    fill(from, &mut current).await?;
 
     loop {
         fill(from, &mut next).await?;
-        total += now.len() as u64;
+        total += current.len() as u64;
         if next.is_empty() {
             ended.await?;
-            let sealed = sealer.encrypt_last(name, &now).ok_or_else(broken)?;
+            let sealed = sealer.encrypt_last(name, &current).ok_or_else(broken)?;
             to.write_u32(LAST | u32::try_from(sealed.len()).map_err(io::Error::other)?).await?;
             to.write_all(&sealed).await?;
             to.flush().await?;
             return Ok(total);
         }
 
-        let sealed = sealer.encrypt_next(name, &now).ok_or_else(broken)?;
+        let sealed = sealer.encrypt_next(name, &current).ok_or_else(broken)?;
         to.write_u32(u32::try_from(sealed.len()).map_err(io::Error::other)?).await?;
         to.write_all(&sealed).await?;
-        std::mem::swap(&mut now, &mut next);
+        std::mem::swap(&mut current, &mut next);
     }
 }
 
@@ -126,6 +130,7 @@ pub(crate) async fn open_with_any(
             return to.flush().await;
         }
 
+        // Keep only the secret that opens this piece.
         let opened = (0..openers.len()).find_map(|at| Some((at, openers[at].decrypt_next(name, &sealed)?)));
         let (at, opened) = opened.ok_or_else(broken)?;
         openers = vec![openers.swap_remove(at)];

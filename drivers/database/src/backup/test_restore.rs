@@ -61,10 +61,13 @@ fn choose(catalog: &Catalog, requested_after: Timestamp, now: Timestamp) -> Opti
 
     // After a backup that a user requested, test a time after the newest full backup, because the user wants
     // to know that this backup can be restored.
-    let earliest = match requested {
-        Some((_, done)) if checked_at < done => newest,
-        _ if now.since_ms(checked_at) > EVERY_MS && now.since_ms(first) > SETTLED_AFTER_MS => first,
-        _ => return None,
+    let is_requested = requested.is_some_and(|(_, done)| checked_at < done);
+    let earliest = if is_requested {
+        newest
+    } else if now.since_ms(checked_at) > EVERY_MS && now.since_ms(first) > SETTLED_AFTER_MS {
+        first
+    } else {
+        return None;
     };
 
     let is_restorable =
@@ -178,10 +181,10 @@ impl TestRestore {
         let memory = fs::read_to_string("/proc/meminfo")?;
         let available = memory.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
         let available_kib = available.and_then(|text| text.split_whitespace().next()?.parse::<u64>().ok());
-        match available_kib.is_some_and(|kib| kib >> 10 < self.site.resources.memory_mib) {
-            true => Err(postponed("the primary's server has too little free memory for a second engine")),
-            false => Ok(()),
+        if available_kib.is_some_and(|kib| kib >> 10 < self.site.resources.memory_mib) {
+            return Err(postponed("the primary's server has too little free memory for a second engine"));
         }
+        Ok(())
     }
 
     async fn clean(&self) -> io::Result<()> {
@@ -217,12 +220,15 @@ impl TestRestore {
         let logs = data.join("restore");
         let password = site.password();
         let to = if let Purpose::Check { moment, .. } = self.purpose { Some(moment) } else { None };
-        let encryption = database::Encryption::default();
-        let period = site.period;
-        let of = site.database;
-        let secret = site.secret;
-        let at_least = Timestamp(0);
-        let from = Restore { of, secret, to, aside: None, encryption, period, at_least };
+        let from = Restore {
+            of: site.database,
+            secret: site.secret,
+            to,
+            aside: None,
+            encryption: database::Encryption::default(),
+            period: site.period,
+            at_least: Timestamp(0),
+        };
 
         let pid = site.run.join("trial.pid");
         let log = site.run.join(LOG);
@@ -235,9 +241,14 @@ impl TestRestore {
             Purpose::Rehearsal(rehearsal) => {
                 convert(self.engine, &site, &sandbox, &rehearsal.target, rehearsal.locale.as_deref()).await
             }
-            Purpose::Check { marker, .. } if engine.check().await?.map(u64::from) == Some(*marker) => Ok(()),
-            Purpose::Check { .. } => {
-                Err(io::Error::other("a test restore gave the data of another moment than the requested one"))
+            Purpose::Check { marker, .. } => {
+                let restored_marker = engine.check().await?.map(u64::from);
+                if restored_marker != Some(*marker) {
+                    return Err(io::Error::other(
+                        "a test restore gave the data of another moment than the requested one",
+                    ));
+                }
+                Ok(())
             }
         }
     }

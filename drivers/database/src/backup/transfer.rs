@@ -70,32 +70,9 @@ impl FetchedBackup {
 
     /// Returns those of the files that are not stored yet. Fails with `StorageFull` if no disk has the space for them.
     /// Removes interrupted uploads, so none may be in progress.
-    pub async fn prepare(&self, mut files: Vec<ChainFile>) -> io::Result<Vec<ChainFile>> {
+    pub async fn prepare(&self, files: Vec<ChainFile>) -> io::Result<Vec<ChainFile>> {
         let folders = self.folders();
-        let prepared = spawn_blocking(move || -> io::Result<Vec<ChainFile>> {
-            let stored = backup_store::sizes(&folders);
-            let interrupted = stored.keys().filter(|name| name.ends_with(backup_store::HALF));
-            interrupted.flat_map(|name| folders.find(name)).try_for_each(fs::remove_file)?;
-            files.retain(|file| stored.get(&file.name) != Some(&file.bytes));
-
-            // The encryption adds less than a thousandth, and each file takes whole blocks.
-            let needed: u64 = files.iter().map(|file| file.bytes + file.bytes / 1000 + 4096).sum();
-            let spare =
-                folders.room(&folders.choose(needed)?.unwrap_or_else(|| folders.on_system()))?.spare_bytes();
-            if spare < needed {
-                let why = format!(
-                    "its backup needs {} MiB on one disk of this server, which can spare {} MiB. Free space or add a disk: \
-                 scpctl storage list",
-                    needed.div_ceil(1 << 20),
-                    spare >> 20
-                );
-                return Err(io::Error::new(io::ErrorKind::StorageFull, why));
-            }
-
-            Ok(files)
-        });
-
-        prepared.await?
+        spawn_blocking(move || prepare_folders(&folders, files)).await?
     }
 
     /// Encrypts and stores a file. It is stored only if `from` ends without an error.
@@ -105,6 +82,7 @@ impl FetchedBackup {
 
     /// Like `store`, for a file of a chain. The size must also match.
     pub async fn store_exact(&self, file: &ChainFile, from: impl AsyncRead + Unpin) -> io::Result<()> {
+        // Allow one byte more, which is read only if the file is too long.
         let mut from = from.take(file.bytes + 1);
         self.store(&file.name, &mut from).await?;
         if from.limit() == 1 {
@@ -121,6 +99,32 @@ impl FetchedBackup {
     pub fn discard(&self) -> io::Result<()> {
         self.folders().remove()
     }
+}
+
+/// The blocking part of [`FetchedBackup::prepare`].
+fn prepare_folders(folders: &BackupFolders, mut files: Vec<ChainFile>) -> io::Result<Vec<ChainFile>> {
+    let stored = backup_store::sizes(folders);
+    let interrupted = stored.keys().filter(|name| name.ends_with(backup_store::HALF));
+    for path in interrupted.flat_map(|name| folders.find(name)) {
+        fs::remove_file(path)?;
+    }
+    files.retain(|file| stored.get(&file.name) != Some(&file.bytes));
+
+    // The encryption adds less than a thousandth, and each file takes whole blocks.
+    let needed: u64 = files.iter().map(|file| file.bytes + file.bytes / 1000 + 4096).sum();
+    let dir = folders.choose(needed)?.unwrap_or_else(|| folders.on_system());
+    let spare = folders.room(&dir)?.spare_bytes();
+    if spare < needed {
+        let why = format!(
+            "its backup needs {} MiB on one disk of this server, which can spare {} MiB. Free space or add a disk: \
+             scpctl storage list",
+            needed.div_ceil(1 << 20),
+            spare >> 20
+        );
+        return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+    }
+
+    Ok(files)
 }
 
 #[cfg(test)]

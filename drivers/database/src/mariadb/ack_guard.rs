@@ -63,10 +63,10 @@ static MONITORS: Mutex<BTreeMap<PathBuf, Arc<Monitor>>> = Mutex::new(BTreeMap::n
 pub(super) fn enable(site: &Site) -> io::Result<()> {
     let file = running(&site.run, site.database).join(ACCESS_FILE);
     let access = format!("{}\n{}", site.password(), site.sandbox_pid().display());
-    match fs::read_to_string(&file).is_ok_and(|before| before == access) {
-        true => Ok(()),
-        false => scp_host::file::replace(&file, access.as_bytes()),
+    if fs::read_to_string(&file).is_ok_and(|before| before == access) {
+        return Ok(());
     }
+    scp_host::file::replace(&file, access.as_bytes())
 }
 
 pub(super) fn disable(site: &Site) {
@@ -111,9 +111,11 @@ impl Monitor {
         let process = process::find(&dir.join("engine.pid"));
         let process = process.ok_or_else(|| io::Error::other("the engine does not run"))?;
         let known = monitors().get(dir).cloned();
-        if let Some(monitor) = known.filter(|monitor| {
-            monitor.access == access && monitor.process == process && monitor.count_now().is_ok()
-        }) {
+        if let Some(monitor) = known
+            && monitor.access == access
+            && monitor.process == process
+            && monitor.count_now().is_ok()
+        {
             return Ok(monitor);
         }
 
@@ -232,7 +234,10 @@ impl AsyncRead for Guarded {
             match &mut self.state {
                 State::Disconnected => return Poll::Ready(Err(unconfirmed())),
                 State::Verifying(verified) => match ready!(verified.as_mut().poll(context)) {
-                    Ok(count) => (self.count, self.state) = (count, State::Open),
+                    Ok(count) => {
+                        self.count = count;
+                        self.state = State::Open;
+                    }
                     Err(error) => {
                         self.state = State::Disconnected;
                         return Poll::Ready(Err(error));

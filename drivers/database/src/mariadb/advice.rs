@@ -40,35 +40,38 @@ impl Advisor {
     /// Starts the task. `probes` counts the probe transactions, which change no schema.
     pub(super) fn start(client: Client, probes: Arc<AtomicU64>) -> Self {
         let (sender, advice) = watch::channel(None);
-        let task = tokio::spawn(async move {
-            let mut writes = None;
-            let mut checks = 0;
-            loop {
-                let started = tokio::time::Instant::now();
-                let line = client.one("SELECT @@gtid_binlog_pos AS at").await.unwrap_or_default();
-                let (_, position) = super::last(column(&line, "at"));
-                let now = position.offset.wrapping_sub(probes.load(Ordering::Relaxed));
-                if writes.replace(now) != Some(now) {
-                    checks = 0;
-                }
-
-                if checks < CHECKS_AFTER_WRITE {
-                    checks += 1;
-                    match check(&client).await {
-                        Ok(advice) => drop(sender.send_replace(advice)),
-                        Err(error) => tracing::debug!(%error, "a schema was not checked"),
-                    }
-                }
-
-                sleep(PAUSE_MIN.max(started.elapsed() * PAUSE_FACTOR)).await;
-            }
-        });
-
+        let task = tokio::spawn(check_after_writes(client, probes, sender));
         Self { advice, task: task.abort_handle() }
     }
 
     pub(super) fn advice(&self) -> Option<String> {
         self.advice.borrow().clone()
+    }
+}
+
+/// Checks the schema a few times after each of the tenant's writes, and publishes the advice.
+async fn check_after_writes(client: Client, probes: Arc<AtomicU64>, sender: watch::Sender<Option<String>>) {
+    let mut last_writes = None;
+    let mut checks = 0;
+    loop {
+        let started = tokio::time::Instant::now();
+        let line = client.one("SELECT @@gtid_binlog_pos AS at").await.unwrap_or_default();
+        let (_, position) = super::last(column(&line, "at"));
+        let writes = position.offset.wrapping_sub(probes.load(Ordering::Relaxed));
+        if last_writes != Some(writes) {
+            last_writes = Some(writes);
+            checks = 0;
+        }
+
+        if checks < CHECKS_AFTER_WRITE {
+            checks += 1;
+            match check(&client).await {
+                Ok(advice) => drop(sender.send_replace(advice)),
+                Err(error) => tracing::debug!(%error, "a schema was not checked"),
+            }
+        }
+
+        sleep(PAUSE_MIN.max(started.elapsed() * PAUSE_FACTOR)).await;
     }
 }
 

@@ -111,7 +111,10 @@ impl DatabaseLogin {
         let change = DatabaseChange { user: Some(DatabaseUser { name, password }), ..Default::default() };
         let client = host.client().await?;
         client.change_resource::<Database>(&self.name, None, &change).await?;
-        crate::wait::ready_database(host, client, &self.name).await?;
+        if let Err(error) = crate::wait::ready_database(host, client, &self.name).await {
+            remove_temporary_user(Some(login), host).await?;
+            return Err(error);
+        }
         Ok(Some(login))
     }
 
@@ -206,8 +209,10 @@ async fn run_load(login: &Login, mut load: Load, host: &dyn Host) -> Result<Outc
 
 pub async fn export(request: &DumpExport, host: &dyn Host) -> Result<Outcome> {
     let temporary = request.from.add_temporary_user(host).await?;
-    let login = temporary.as_ref().unwrap_or(&request.from).resolve(host).await?;
-    let outcome = run_while_reachable(Job::ExportDump(login.clone()), &login, &request.path, host).await;
+    let outcome = match temporary.as_ref().unwrap_or(&request.from).resolve(host).await {
+        Ok(login) => run_while_reachable(Job::ExportDump(login.clone()), &login, &request.path, host).await,
+        Err(error) => Err(error),
+    };
     remove_temporary_user(temporary, host).await?;
     outcome
 }

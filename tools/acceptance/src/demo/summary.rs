@@ -8,9 +8,7 @@ use crate::{args::Part, cargo};
 pub(super) fn duration(part: Part) -> Option<String> {
     let step = match part {
         Part::Tour => {
-            return Some(
-                "with installing and compiling, a first run took 12 to 16 minutes on two cores".into(),
-            );
+            return Some("a first run compiles, and takes about 12 minutes on two cores".into());
         }
         Part::All => "whole-demo".into(),
         Part::Console => "whole-console".into(),

@@ -18,7 +18,7 @@ pub(super) fn duration(part: Part) -> Option<String> {
 
     let results = cargo::read("tools/nightly-results.txt").ok()?;
     let minutes = minutes_of(&step, &results)?;
-    Some(format!("this demo last took {minutes} min; compiling can add a quarter of an hour on two cores"))
+    Some(format!("this demo last took {minutes} min; compiling can add ten minutes on two cores"))
 }
 
 fn minutes_of<'a>(step: &str, results: &'a str) -> Option<&'a str> {

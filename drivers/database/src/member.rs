@@ -234,7 +234,8 @@ impl RunningMember {
         match &order.role {
             Role::Primary { .. } if is_unverified => self.halt(&*engine, order).await,
             Role::Primary { acks, confirmed, others, may_be_alone, .. } => {
-                if order.is_restoring && !std::mem::replace(&mut self.has_announced_restore, true) {
+                if order.is_restoring && !self.has_announced_restore {
+                    self.has_announced_restore = true;
                     return Ok(MemberRun::Starting);
                 }
                 let seen = self.make_primary(&*engine, order).await?;
@@ -351,20 +352,22 @@ impl RunningMember {
 
     fn read_note(&mut self, order: &EnsureMember) -> io::Result<()> {
         let dir = self.place.dir();
-        if self.note.is_none() {
-            for dir in [&self.place.paths.data, &self.place.paths.database(order.database), &dir] {
-                make_dir(dir)?;
-            }
-            for dir in [&self.place.paths.run, &self.place.running()] {
-                make_dir(dir)?;
-            }
-            let note = match Note::read(&dir) {
-                Some(note) => note,
-                None => Note::create(&dir, &self.place.paths.data)?,
-            };
-            self.note = Some(note);
+        if self.note.is_some() {
+            return Ok(());
         }
 
+        for dir in [&self.place.paths.data, &self.place.paths.database(order.database), &dir] {
+            make_dir(dir)?;
+        }
+        for dir in [&self.place.paths.run, &self.place.running()] {
+            make_dir(dir)?;
+        }
+
+        let note = match Note::read(&dir) {
+            Some(note) => note,
+            None => Note::create(&dir, &self.place.paths.data)?,
+        };
+        self.note = Some(note);
         Ok(())
     }
 
@@ -381,9 +384,11 @@ impl RunningMember {
         }
 
         self.prepare_disk(order).await?;
-        self.tuning
-            .settings
-            .send_if_modified(|known| std::mem::replace(known, order.settings.clone()) != *known);
+        self.tuning.settings.send_if_modified(|settings| {
+            let is_modified = *settings != order.settings;
+            *settings = order.settings.clone();
+            is_modified
+        });
         self.prepare_sandbox(order).await?;
         Ok(self.shared_engine())
     }
@@ -409,9 +414,10 @@ impl RunningMember {
         }
 
         let is_stopped = process::find(&engine_pid).is_none();
-        let programs = match is_stopped {
-            true => self.find_programs(order, &order.version).await?,
-            false => self.running_programs(order),
+        let programs = if is_stopped {
+            self.find_programs(order, &order.version).await?
+        } else {
+            self.running_programs(order)
         };
         let sandbox = self.sandbox(order, programs.root.clone());
 
@@ -419,7 +425,8 @@ impl RunningMember {
             self.private_log(order).move_to(&self.place.running().join("engine.out"))?;
         }
 
-        let has_strays = std::mem::take(&mut self.may_have_strays) && is_stopped;
+        let has_strays = self.may_have_strays && is_stopped;
+        self.may_have_strays = false;
         let sandboxes = &self.place.sandboxes;
         let differs = || {
             sandboxes.has_other_limits(&sandbox)
@@ -429,7 +436,7 @@ impl RunningMember {
             sandboxes.remove(&sandbox.name).await?;
         }
 
-        let is_there = self.place.sandboxes.find(&sandbox.name).is_some();
+        let had_sandbox = self.place.sandboxes.find(&sandbox.name).is_some();
         self.place.sandboxes.ensure(&sandbox).await?;
 
         let period = Period { since: order.period_since, until: None };
@@ -438,13 +445,11 @@ impl RunningMember {
                 || (site.resources, &site.programs, site.period) == (order.resources, &programs, period)
         };
 
-        if is_there && self.site.as_ref().is_some_and(is_current) {
+        if had_sandbox && self.site.as_ref().is_some_and(is_current) {
             return Ok(());
         }
 
-        let pid = self.place.sandboxes.run.join(&sandbox.name).join("pid");
-        let door = format!("{} {}", order.engine.port(), pid.display());
-        replace(&self.place.running().join("door"), door.as_bytes())?;
+        self.write_door(order, &sandbox)?;
         crate::proxy::refresh(&self.place.paths.run).await;
 
         let site = Site {
@@ -475,6 +480,13 @@ impl RunningMember {
         Ok(())
     }
 
+    /// Writes the file by which the proxy and the gateway find the engine: its port, and the sandbox's pid file.
+    fn write_door(&self, order: &EnsureMember, sandbox: &Sandbox) -> io::Result<()> {
+        let pid = self.place.sandboxes.run.join(&sandbox.name).join("pid");
+        let door = format!("{} {}", order.engine.port(), pid.display());
+        replace(&self.place.running().join("door"), door.as_bytes())
+    }
+
     async fn make_primary(&mut self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<Seen> {
         if proof::may_create(order) && !self.note().is_made {
             self.is_making = true;
@@ -485,7 +497,10 @@ impl RunningMember {
             self.is_making = false;
             self.sequence.reset().await?;
             self.sync_disk().await?;
-            self.keep(|note| (note.is_made, note.was_primary) = (true, true))?;
+            self.keep(|note| {
+                note.is_made = true;
+                note.was_primary = true;
+            })?;
         }
 
         self.require_data(order)?;

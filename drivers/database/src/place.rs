@@ -70,7 +70,8 @@ impl Note {
         static TURN: Mutex<()> = Mutex::new(());
         let _turn = lock(&TURN);
         let note = Self { first_id: free_ids(data), ..Self::default() };
-        note.write(dir).map(|()| note)
+        note.write(dir)?;
+        Ok(note)
     }
 
     pub(crate) fn write(&self, dir: &Path) -> io::Result<()> {
@@ -132,9 +133,10 @@ impl MemberHome {
     /// Admits or refuses clients or replicas.
     pub(crate) fn admit(&self, who: &str, is_admitted: bool) -> io::Result<()> {
         let mark = self.running().join(who);
-        match is_admitted {
-            true => scp_host::file::write_private(mark, ""),
-            false => ignore_missing(fs::remove_file(mark)),
+        if is_admitted {
+            scp_host::file::write_private(mark, "")
+        } else {
+            ignore_missing(fs::remove_file(mark))
         }
     }
 }

@@ -15,7 +15,7 @@ use std::{
     fs, io,
     net::{Ipv4Addr, SocketAddr, TcpListener},
     os::unix::fs::{MetadataExt, PermissionsExt},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -79,7 +79,7 @@ enum Side {
 impl Side {
     /// The router's present namespace, if it has one.
     fn of_router(number: NetNumber) -> Option<Self> {
-        let file = std::path::Path::new(namespace::NAMES).join(router_namespace(number));
+        let file = Path::new(namespace::NAMES).join(router_namespace(number));
         Some(Self::Router { number, inode: fs::metadata(file).ok()?.ino() })
     }
 }
@@ -115,7 +115,7 @@ pub async fn run(config: Config) -> io::Result<()> {
         let (stream, _) = listener.accept().await?;
         let proxy = proxy.clone();
         tokio::spawn(async move {
-            if let Err(error) = proxy.local(stream).await {
+            if let Err(error) = proxy.serve_local(stream).await {
                 tracing::debug!(%error, "somebody of this node was not served");
             }
         });
@@ -124,7 +124,7 @@ pub async fn run(config: Config) -> io::Result<()> {
 
 impl Proxy {
     /// Serves a local connection, which carries either a control request or a database session.
-    async fn local(&self, stream: UnixStream) -> io::Result<()> {
+    async fn serve_local(&self, stream: UnixStream) -> io::Result<()> {
         let mut stream = BufReader::new(stream);
         let mut line = String::new();
         stream.read_line(&mut line).await?;
@@ -149,7 +149,7 @@ impl Proxy {
 
         match line.trim_end().split(' ').collect::<Vec<_>>()[..] {
             ["open", id, wanted] if line.len() <= HELLO_BYTES_MAX => {
-                let id = id.parse().map_err(|_| io::Error::other("this is no database"))?;
+                let id = parse_database(id)?;
                 serve(&self.route(id, wanted.parse()?), Box::new(stream)).await
             }
             ["logins", patience_ms] => {
@@ -164,8 +164,8 @@ impl Proxy {
             // Pass the connection through unparsed, because the engine itself checks the password of the
             // platform's user.
             ["probe", id] => {
-                let id = id.parse().map_err(|_| io::Error::other("this is no database"))?;
-                pass(&self.route(id, ConnectionKind::Write), Box::new(stream)).await
+                let id = parse_database(id)?;
+                pass_through(&self.route(id, ConnectionKind::Write), Box::new(stream)).await
             }
             _ => Err(io::Error::other("nobody understands what it wants")),
         }
@@ -180,10 +180,10 @@ impl Proxy {
         while known.changed().await.is_ok() {
             let endpoints = known.borrow_and_update().clone();
             renewing.retain(|_, task| !task.is_finished());
-            for (id, _) in
-                endpoints.databases.iter().filter(|(_, endpoint)| endpoint.is_served_by(self.way.me))
-            {
-                renewing.entry(*id).or_insert_with(|| tokio::spawn(self.clone().renew_lease(*id)));
+            for (id, endpoint) in &endpoints.databases {
+                if endpoint.is_served_by(self.way.me) {
+                    renewing.entry(*id).or_insert_with(|| tokio::spawn(self.clone().renew_lease(*id)));
+                }
             }
         }
     }
@@ -231,10 +231,9 @@ impl Proxy {
                 }
             }
 
-            let count =
-                |endpoint: &Endpoint| 2 * endpoint.doors.len() + usize::from(endpoint.follows.is_some());
-            let is_complete = open.len() == endpoints.databases.values().map(count).sum::<usize>();
-            let _ = timeout(if is_complete { IDLE_INTERVAL } else { LOOK_EVERY }, known.changed()).await;
+            let expected: usize = endpoints.databases.values().map(count_doors).sum();
+            let pause = if open.len() == expected { IDLE_INTERVAL } else { LOOK_EVERY };
+            let _ = timeout(pause, known.changed()).await;
         }
     }
 
@@ -248,17 +247,23 @@ impl Proxy {
             }
         }
 
-        let of_replica = endpoint.follows.and_then(|_| {
-            let door = fs::read_to_string(running(&self.way.run, database).join("door")).ok()?;
-            let (_, pid_file) = door.split_once(' ')?;
-            let first = process::find(pid_file.as_ref())?;
-            let side = Side::Sandbox(first.as_raw_nonzero().get());
-            let wanted = ConnectionKind::Follow;
-            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, UPSTREAM_PORT));
-            Some(Door { side, address, database, wanted })
-        });
-        doors.extend(of_replica);
+        if endpoint.follows.is_some()
+            && let Some(door) = self.replica_door(database)
+        {
+            doors.push(door);
+        }
         doors
+    }
+
+    /// The listener through which the local replica reaches its primary, if the replica's sandbox is running.
+    fn replica_door(&self, database: ResourceId) -> Option<Door> {
+        let door = fs::read_to_string(running(&self.way.run, database).join("door")).ok()?;
+        let (_port, pid_file) = door.split_once(' ')?;
+        let sandbox = process::find(pid_file.as_ref())?;
+
+        let side = Side::Sandbox(sandbox.as_raw_nonzero().get());
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, UPSTREAM_PORT));
+        Some(Door { side, address, database, wanted: ConnectionKind::Follow })
     }
 
     async fn accept(self: Arc<Self>, door: Door, listener: TcpListener) {
@@ -295,19 +300,29 @@ impl Proxy {
     }
 }
 
+fn parse_database(id: &str) -> io::Result<ResourceId> {
+    id.parse().map_err(|_| io::Error::other("this is no database"))
+}
+
 async fn serve(route: &Route, client: Box<dyn Stream>) -> io::Result<()> {
     match route.wanted {
         ConnectionKind::Write | ConnectionKind::Restricted | ConnectionKind::Read => {
             session::serve(route, client).await
         }
-        ConnectionKind::Follow | ConnectionKind::Copy => pass(route, client).await,
+        ConnectionKind::Follow | ConnectionKind::Copy => pass_through(route, client).await,
     }
 }
 
 /// Copies bytes between a client and its member, without reading them.
-async fn pass(route: &Route, mut client: Box<dyn Stream>) -> io::Result<()> {
+async fn pass_through(route: &Route, mut client: Box<dyn Stream>) -> io::Result<()> {
     let (leads, mut member) = route.find_in_time().await?;
     route.while_leading(leads, tokio::io::copy_bidirectional(&mut client, &mut member)).await.map(drop)
+}
+
+/// The number of listeners that a database needs: one for writes and one for reads at each address, and one for
+/// a local replica.
+fn count_doors(endpoint: &Endpoint) -> usize {
+    2 * endpoint.doors.len() + usize::from(endpoint.follows.is_some())
 }
 
 fn listen(door: Door) -> io::Result<TcpListener> {
@@ -322,7 +337,7 @@ fn listen(door: Door) -> io::Result<TcpListener> {
 }
 
 /// Sends the current endpoints to this node's proxy.
-pub(crate) async fn send_endpoints(run: &std::path::Path, endpoints: &Endpoints) -> io::Result<()> {
+pub(crate) async fn send_endpoints(run: &Path, endpoints: &Endpoints) -> io::Result<()> {
     let mut stream = UnixStream::connect(proxy_socket(run)).await?;
     stream.write_all(format!("endpoints {}\n", serde_json::to_string(endpoints)?).as_bytes()).await?;
     let mut answer = [0; 3];
@@ -340,25 +355,21 @@ pub async fn seen_logins(paths: &Paths, patience: Duration) -> io::Result<BTreeM
 }
 
 /// Makes the proxy listen in a new sandbox now. Otherwise it does so within a second.
-pub(crate) async fn refresh(run: &std::path::Path) {
+pub(crate) async fn refresh(run: &Path) {
     if let Ok(mut stream) = UnixStream::connect(proxy_socket(run)).await {
         let _ = stream.write_all(b"refresh\n").await;
     }
 }
 
 /// Opens a client connection to a database through this node's proxy.
-pub(crate) async fn open(
-    run: &std::path::Path,
-    id: ResourceId,
-    wanted: ConnectionKind,
-) -> io::Result<UnixStream> {
+pub(crate) async fn open(run: &Path, id: ResourceId, wanted: ConnectionKind) -> io::Result<UnixStream> {
     let mut stream = UnixStream::connect(proxy_socket(run)).await?;
     stream.write_all(format!("open {id} {}\n", wanted.word()).as_bytes()).await?;
     Ok(stream)
 }
 
 /// A connection to a database's primary, for the platform's own user.
-pub(crate) async fn open_for_probe(run: &std::path::Path, id: ResourceId) -> io::Result<UnixStream> {
+pub(crate) async fn open_for_probe(run: &Path, id: ResourceId) -> io::Result<UnixStream> {
     let mut stream = UnixStream::connect(proxy_socket(run)).await?;
     stream.write_all(format!("probe {id}\n").as_bytes()).await?;
     Ok(stream)

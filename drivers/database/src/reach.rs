@@ -64,8 +64,8 @@ impl FromStr for ConnectionKind {
     type Err = io::Error;
 
     fn from_str(word: &str) -> io::Result<Self> {
-        let all = [Self::Write, Self::Restricted, Self::Read, Self::Follow, Self::Copy];
-        let known = all.into_iter().find(|wanted| wanted.word() == word);
+        let kinds = [Self::Write, Self::Restricted, Self::Read, Self::Follow, Self::Copy];
+        let known = kinds.into_iter().find(|wanted| wanted.word() == word);
         known.ok_or_else(|| io::Error::other(format!("nobody wants {word:?} of a database")))
     }
 }
@@ -84,7 +84,7 @@ impl gateway::Others for Members {
     async fn open(&self, wanted: &str) -> io::Result<Box<dyn Stream>> {
         let database = |id: &str| id.parse().map_err(|_| io::Error::other("this is no database"));
         match wanted.split(' ').collect::<Vec<_>>()[..] {
-            ["member", id, wanted] => here(&self.run, database(id)?, wanted.parse()?).await,
+            ["member", id, wanted] => connect_locally(&self.run, database(id)?, wanted.parse()?).await,
             ["lease", id, primary] => {
                 let primary = primary.parse().map_err(|_| io::Error::other("this is no node"))?;
                 Lease::of(&self.run, database(id)?).grant(primary)?;
@@ -93,8 +93,8 @@ impl gateway::Others for Members {
             ["sequence", id, member, number] => {
                 let member = member.parse().map_err(|_| io::Error::other("this is no node"))?;
                 let dir = self.data.join(database(id)?.to_string());
-                let number = number.parse();
-                let stored = witness::record(dir, member, number.map_err(io::Error::other)?).await?;
+                let number = number.parse().map_err(io::Error::other)?;
+                let stored = witness::record(dir, member, number).await?;
                 Ok(Box::new(tokio::io::join(io::Cursor::new(stored.to_be_bytes()), tokio::io::sink())))
             }
             ["vault", id, ref words @ ..] => {
@@ -110,9 +110,9 @@ impl gateway::Others for Members {
 }
 
 /// Connects to the member on this node, if it has the wanted role.
-async fn here(run: &Path, id: ResourceId, wanted: ConnectionKind) -> io::Result<Box<dyn Stream>> {
+async fn connect_locally(run: &Path, id: ResourceId, wanted: ConnectionKind) -> io::Result<Box<dyn Stream>> {
     let dir = running(run, id);
-    let engine = engine(&dir, wanted);
+    let engine = connect_to_engine(&dir, wanted);
     Ok(match wanted {
         ConnectionKind::Write | ConnectionKind::Restricted => {
             let connection = Connection::open(&dir, Lease::of(run, id), engine).await?;
@@ -150,7 +150,7 @@ fn in_batches(engine: TcpStream) -> impl Stream {
     tokio::io::join(late, to)
 }
 
-async fn engine(dir: &Path, wanted: ConnectionKind) -> io::Result<TcpStream> {
+async fn connect_to_engine(dir: &Path, wanted: ConnectionKind) -> io::Result<TcpStream> {
     let is_ready = match wanted {
         ConnectionKind::Read => true,
         ConnectionKind::Write | ConnectionKind::Restricted => dir.join("write").exists(),
@@ -165,16 +165,17 @@ async fn engine(dir: &Path, wanted: ConnectionKind) -> io::Result<TcpStream> {
     let (port, pid) = door.split_once(' ').ok_or_else(|| io::Error::other("the member has no door"))?;
     let port =
         if wanted == ConnectionKind::Copy { COPY_PORT } else { port.parse().map_err(io::Error::other)? };
-    let first = process::find(Path::new(pid)).ok_or_else(|| io::Error::other("the member does not run"))?;
+    let sandbox = process::find(Path::new(pid)).ok_or_else(|| io::Error::other("the member does not run"))?;
+
     if wanted == ConnectionKind::Follow
         && port == mariadb::PORT
-        && let Ok(reserved) = connect(first, (Ipv4Addr::LOCALHOST, mariadb::RESERVED_PORT).into()).await
+        && let Ok(reserved) = connect(sandbox, (Ipv4Addr::LOCALHOST, mariadb::RESERVED_PORT).into()).await
     {
         return Ok(reserved);
     }
 
     let source = (wanted == ConnectionKind::Restricted).then_some(RESTRICTED_SOURCE);
-    connect_from(first, source, SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await
+    connect_from(sandbox, source, SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await
 }
 
 /// Connects to an address from the network namespace of a process.
@@ -184,8 +185,9 @@ pub(crate) async fn connect(process: Pid, address: SocketAddr) -> io::Result<Tcp
 
 async fn connect_from(process: Pid, source: Option<Ipv4Addr>, address: SocketAddr) -> io::Result<TcpStream> {
     // Create the socket inside the process's network namespace. It stays in that namespace afterwards.
-    let made = tokio::task::spawn_blocking(move || Namespace::of_process(process)?.run(TcpSocket::new_v4)?);
-    let socket = made.await.map_err(io::Error::other)??;
+    let creation =
+        tokio::task::spawn_blocking(move || Namespace::of_process(process)?.run(TcpSocket::new_v4)?);
+    let socket = creation.await.map_err(io::Error::other)??;
     if let Some(source) = source {
         socket.bind((source, 0).into())?;
     }
@@ -218,7 +220,7 @@ impl Way {
         wanted: ConnectionKind,
     ) -> io::Result<Box<dyn Stream>> {
         if place.node == self.me {
-            return here(&self.run, id, wanted).await;
+            return connect_locally(&self.run, id, wanted).await;
         }
         self.ask(place, &format!("member {id} {}", wanted.word())).await
     }

@@ -205,12 +205,8 @@ impl Route {
     }
 
     async fn wait_while(&self, holds: impl Fn(&Endpoint) -> bool) {
-        drop(
-            self.known
-                .clone()
-                .wait_for(|known| !known.databases.get(&self.database).is_some_and(&holds))
-                .await,
-        );
+        let mut updates = self.known.clone();
+        let _ = updates.wait_for(|known| !known.databases.get(&self.database).is_some_and(&holds)).await;
     }
 
     /// Whether new clients are routed to this member.
@@ -277,7 +273,7 @@ impl Route {
         let database = self.database;
         let mut within = CONNECT_WITHIN;
         loop {
-            for leads in self.read(|endpoint| Leads::all(endpoint, wanted)).unwrap_or_default() {
+            for leads in self.read(|endpoint| Leads::candidates(endpoint, wanted)).unwrap_or_default() {
                 let reached = tokio::select! {
                     reached = timeout(within, self.way.reach(database, leads.place(), wanted)) => reached,
                     () = self.handover(leads) => break,
@@ -302,7 +298,8 @@ pub(crate) enum Leads {
 }
 
 impl Leads {
-    fn all(endpoint: &Endpoint, wanted: ConnectionKind) -> Vec<Self> {
+    /// The members to try, in the order of preference.
+    fn candidates(endpoint: &Endpoint, wanted: ConnectionKind) -> Vec<Self> {
         let primary = endpoint.primary.map(|place| Self::ToPrimary(place, endpoint.term));
         match wanted {
             ConnectionKind::Write | ConnectionKind::Restricted => primary.into_iter().collect(),

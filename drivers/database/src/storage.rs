@@ -82,21 +82,30 @@ impl Superblock {
         let digit = |number: u64, byte: &u8| number << 8 | u64::from(*byte);
         let xfs = |at: usize, bytes: usize| start[at..at + bytes].iter().fold(0, digit);
         let ext4 = |at: usize, bytes: usize| start[1024 + at..][..bytes].iter().rev().fold(0, digit);
-        Ok(if start.starts_with(b"XFSB") {
-            Some(Self { is_ext4: false, size_bytes: xfs(8, 8).saturating_mul(xfs(4, 4)) })
-        } else {
-            let blocks = ext4(0x150, 4) << 32 | ext4(0x4, 4);
-            let is_ext4 = ext4(0x38, 2) == u64::from(EXT4_MAGIC);
-            is_ext4.then_some(Self { is_ext4, size_bytes: blocks.saturating_mul(4096) })
-        })
+
+        // XFS's superblock is big-endian, at the start. That of ext4 is little-endian, and 1 KiB further.
+        if start.starts_with(b"XFSB") {
+            let block_bytes = xfs(4, 4);
+            let blocks = xfs(8, 8);
+            return Ok(Some(Self { is_ext4: false, size_bytes: blocks.saturating_mul(block_bytes) }));
+        }
+
+        let magic = ext4(0x38, 2);
+        if magic != u64::from(EXT4_MAGIC) {
+            return Ok(None);
+        }
+        let blocks_low = ext4(0x4, 4);
+        let blocks_high = ext4(0x150, 4);
+        let blocks = blocks_high << 32 | blocks_low;
+        Ok(Some(Self { is_ext4: true, size_bytes: blocks.saturating_mul(4096) }))
     }
 }
 
 fn is_encrypted(image: &Path, at: &Path) -> io::Result<bool> {
-    match is_mounted(at) {
-        true => Ok(rustix::fs::statfs(at)?.f_type == rustix::fs::FsWord::from(EXT4_MAGIC)),
-        false => Ok(Superblock::read(image)?.is_some_and(|superblock| superblock.is_ext4)),
+    if is_mounted(at) {
+        return Ok(rustix::fs::statfs(at)?.f_type == rustix::fs::FsWord::from(EXT4_MAGIC));
     }
+    Ok(Superblock::read(image)?.is_some_and(|superblock| superblock.is_ext4))
 }
 
 /// Whether an image that is not mounted at `at` is missing, has no file system, or is shorter than its file system.

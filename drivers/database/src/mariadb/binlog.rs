@@ -14,6 +14,7 @@ use super::identity::Identity;
 
 const MAGIC_BYTES: usize = 4;
 const HEADER_BYTES: usize = 19;
+const SECONDS_AT: usize = 0;
 const KIND_AT: usize = 4;
 const SERVER_AT: usize = 5;
 const LENGTH_AT: usize = 9;
@@ -31,6 +32,11 @@ const GTID: u8 = 162;
 /// Type of the event that lists each server's last transaction in earlier binlogs. Its body is a count,
 /// followed by a domain, server id and sequence number per entry.
 const GTID_LIST: u8 = 163;
+const LIST_COUNT_BYTES: usize = 4;
+/// The upper four bits of the count are flags.
+const LIST_COUNT_MASK: u64 = 0x0fff_ffff;
+const ENTRY_BYTES: usize = 16;
+const ENTRY_NUMBER_AT: usize = 8;
 /// The offset of the flags in a GTID event's body. The next constant is the flag for a single statement
 /// without `COMMIT`.
 const FLAGS_AT: usize = 12;
@@ -54,7 +60,8 @@ impl Transaction {
     }
 }
 
-fn number<const BYTES: usize>(bytes: &[u8], at: usize) -> Option<u64> {
+/// Reads a little-endian number.
+fn read_number<const BYTES: usize>(bytes: &[u8], at: usize) -> Option<u64> {
     let part = bytes.get(at..at + BYTES)?;
     Some(part.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
 }
@@ -63,23 +70,25 @@ fn number<const BYTES: usize>(bytes: &[u8], at: usize) -> Option<u64> {
 pub(super) fn before(file: &Path) -> io::Result<u64> {
     let mut bytes = Vec::new();
     File::open(file)?.take(BEGINNING_BYTES_MAX).read_to_end(&mut bytes)?;
+    highest_listed_number(&bytes)
+        .ok_or_else(|| io::Error::other(format!("{} is not a binlog", file.display())))
+}
 
-    let list = || {
-        let mut at = MAGIC_BYTES;
-        while *bytes.get(at + KIND_AT)? != GTID_LIST {
-            at += usize::try_from(number::<4>(&bytes, at + LENGTH_AT)?).ok()?.max(HEADER_BYTES);
-        }
+/// Finds the [`GTID_LIST`] event in the beginning of a binlog, and returns its highest sequence number.
+fn highest_listed_number(bytes: &[u8]) -> Option<u64> {
+    let mut event_at = MAGIC_BYTES;
+    while *bytes.get(event_at + KIND_AT)? != GTID_LIST {
+        let length = usize::try_from(read_number::<4>(bytes, event_at + LENGTH_AT)?).ok()?;
+        event_at += length.max(HEADER_BYTES);
+    }
 
-        let body = at + HEADER_BYTES;
-        let count = number::<4>(&bytes, body)? & 0x0fff_ffff;
-        let numbers = (0..count).map_while(|entry| {
-            let at = body + 4 + 16 * usize::try_from(entry).ok()?;
-            number::<8>(&bytes, at + 8)
-        });
-        Some(numbers.max().unwrap_or_default())
-    };
-
-    list().ok_or_else(|| io::Error::other(format!("{} is not a binlog", file.display())))
+    let body_at = event_at + HEADER_BYTES;
+    let count = read_number::<4>(bytes, body_at)? & LIST_COUNT_MASK;
+    let numbers = (0..count).map_while(|entry| {
+        let entry_at = body_at + LIST_COUNT_BYTES + ENTRY_BYTES * usize::try_from(entry).ok()?;
+        read_number::<8>(bytes, entry_at + ENTRY_NUMBER_AT)
+    });
+    Some(numbers.max().unwrap_or_default())
 }
 
 /// The complete transactions in consecutive files. A torn end of a file is ignored.
@@ -113,7 +122,7 @@ impl Scanner {
         let mut body = Vec::new();
         while offset + HEADER_BYTES as u64 <= size {
             reader.read_exact(&mut header)?;
-            let length = number::<4>(&header, LENGTH_AT).unwrap_or_default();
+            let length = read_number::<4>(&header, LENGTH_AT).unwrap_or_default();
             let Some(body_bytes) = length.checked_sub(HEADER_BYTES as u64) else { break };
             if offset + length > size {
                 break;
@@ -129,16 +138,10 @@ impl Scanner {
             match header[KIND_AT] {
                 GTID => {
                     self.is_standalone = body.get(FLAGS_AT).is_some_and(|flags| flags & STANDALONE != 0);
-                    self.open = started(&header, &body).map(|transaction| Transaction {
-                        file: index,
-                        offset,
-                        ..transaction
-                    });
+                    self.open = parse_gtid(&header, &body, index, offset);
                 }
-                XID | XA_PREPARE => self.complete.extend(self.open.take()),
-                QUERY if self.is_standalone || is_last_statement(&body) => {
-                    self.complete.extend(self.open.take());
-                }
+                XID | XA_PREPARE => self.end_transaction(),
+                QUERY if self.is_standalone || is_last_statement(&body) => self.end_transaction(),
                 _ => {}
             }
 
@@ -147,15 +150,22 @@ impl Scanner {
 
         Ok(())
     }
+
+    fn end_transaction(&mut self) {
+        if let Some(transaction) = self.open.take() {
+            self.complete.push(transaction);
+        }
+    }
 }
 
-fn started(header: &[u8], body: &[u8]) -> Option<Transaction> {
+/// Parses the event that starts a transaction.
+fn parse_gtid(header: &[u8], body: &[u8], file: usize, offset: u64) -> Option<Transaction> {
     Some(Transaction {
-        signer: Identity(u32::try_from(number::<4>(header, SERVER_AT)?).ok()?),
-        number: number::<8>(body, 0)?,
-        seconds: number::<4>(header, 0)?,
-        file: 0,
-        offset: 0,
+        signer: Identity(u32::try_from(read_number::<4>(header, SERVER_AT)?).ok()?),
+        number: read_number::<8>(body, 0)?,
+        seconds: read_number::<4>(header, SECONDS_AT)?,
+        file,
+        offset,
     })
 }
 

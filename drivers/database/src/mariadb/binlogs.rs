@@ -65,7 +65,7 @@ struct Listing {
     files: Vec<Binlog>,
 }
 
-fn stamp(path: &Path) -> io::Result<(u64, SystemTime)> {
+fn size_and_modified(path: &Path) -> io::Result<(u64, SystemTime)> {
     fs::metadata(path).and_then(|file| Ok((file.len(), file.modified()?)))
 }
 
@@ -76,11 +76,11 @@ fn indexed_numbers(dir: &Path) -> io::Result<BTreeSet<u64>> {
 
 impl Listing {
     fn refreshed(mut self, dir: &Path) -> io::Result<Self> {
-        let index = Some(stamp(&dir.join("binlog.index"))?);
+        let index = Some(size_and_modified(&dir.join("binlog.index"))?);
         if index == self.index
             && let Some(open) = self.files.last_mut()
         {
-            (open.bytes, open.modified) = stamp(&dir.join(open.name()))?;
+            (open.bytes, open.modified) = size_and_modified(&dir.join(open.name()))?;
             return Ok(self);
         }
 
@@ -91,10 +91,11 @@ impl Listing {
                 return Ok(self.files[known]);
             }
             let path = dir.join(name(number));
-            let (bytes, modified) = stamp(&path)?;
+            let (bytes, modified) = size_and_modified(&path)?;
             Ok(Binlog { number, bytes, before: binlog::before(&path)?, modified })
         };
-        Ok(Self { index, files: indexed_numbers(dir)?.into_iter().map(describe).collect::<io::Result<_>>()? })
+        let files = indexed_numbers(dir)?.into_iter().map(describe).collect::<io::Result<_>>()?;
+        Ok(Self { index, files })
     }
 }
 
@@ -106,14 +107,16 @@ struct Limits {
 }
 
 /// Returns how many of the oldest files to remove. The open file is never removed.
-fn excess(files: &[Binlog], archived: u64, limits: Limits, now: SystemTime) -> usize {
+fn count_excess(files: &[Binlog], archived: u64, limits: Limits, now: SystemTime) -> usize {
     let cost = |file: &Binlog| file.bytes.max(BYTES_PER_INODE);
     let mut total = files.iter().map(cost).sum::<u64>();
     let mut count = 0;
     for (file, next) in files.iter().zip(files.iter().skip(1)) {
-        let is_excess = match next.before <= archived {
-            true => total > limits.bytes || files.len() - count > FILES_MAX || file.modified + AGE_MAX < now,
-            false => total > limits.bytes.max(limits.unarchived_bytes),
+        let is_archived = next.before <= archived;
+        let is_excess = if is_archived {
+            total > limits.bytes || files.len() - count > FILES_MAX || file.modified + AGE_MAX < now
+        } else {
+            total > limits.bytes.max(limits.unarchived_bytes)
         };
         if !is_excess {
             break;
@@ -142,8 +145,14 @@ impl Binlogs {
             bytes: config::log_bytes_max(site),
             unarchived_bytes: config::unarchived_bytes_max(site),
         };
-        let (archived, listing, index_lock) = Default::default();
-        Arc::new(Self { dir: site.data.join("my"), limits, client, archived, listing, index_lock })
+        Arc::new(Self {
+            dir: site.data.join("my"),
+            limits,
+            client,
+            archived: AtomicU64::default(),
+            listing: watch::Sender::default(),
+            index_lock: Mutex::default(),
+        })
     }
 
     /// Clears the cached listing, because the files may have been replaced by others with the same names.
@@ -166,7 +175,7 @@ impl Binlogs {
     pub(super) async fn purge(&self) -> io::Result<()> {
         let files = self.list().await?;
         let archived = self.archived.load(Ordering::Relaxed);
-        let count = excess(&files, archived, self.limits, SystemTime::now()).min(PURGED_AT_ONCE_MAX);
+        let count = count_excess(&files, archived, self.limits, SystemTime::now()).min(PURGED_AT_ONCE_MAX);
         if count > 0 {
             let _index = self.index_lock.lock().await;
             self.client.separate().ask(&[format!("PURGE BINARY LOGS TO '{}'", files[count].name())]).await?;
@@ -229,11 +238,11 @@ mod tests {
         let file = |number| Binlog { number, bytes: 3_300, before: number, modified: now };
         let files: Vec<Binlog> = (0..5_000).map(file).collect();
         let limits = Limits { bytes: 2 << 30, unarchived_bytes: 5 << 30 };
-        assert_eq!(excess(&files, u64::MAX, limits, now), 5_000 - FILES_MAX);
-        assert_eq!(excess(&files, u64::MAX, limits, now + AGE_MAX * 2), 4_999);
-        assert_eq!(excess(&files, 70, limits, now + AGE_MAX * 2), 70);
+        assert_eq!(count_excess(&files, u64::MAX, limits, now), 5_000 - FILES_MAX);
+        assert_eq!(count_excess(&files, u64::MAX, limits, now + AGE_MAX * 2), 4_999);
+        assert_eq!(count_excess(&files, 70, limits, now + AGE_MAX * 2), 70);
 
         let small = Limits { bytes: 0, unarchived_bytes: 4_000 * BYTES_PER_INODE };
-        assert_eq!(excess(&files, 0, small, now), 1_000);
+        assert_eq!(count_excess(&files, 0, small, now), 1_000);
     }
 }

@@ -125,7 +125,7 @@ impl Client {
                 "SET lock_wait_timeout = {WAITS_FOR_S}, sql_log_bin = {}, {OWN_SESSIONS}",
                 u8::from(self.is_replicated)
             )]);
-        let inside = |sandbox: Option<Pid>, port: u16| {
+        let in_sandbox = |sandbox: Option<Pid>, port: u16| {
             let sandbox = sandbox.ok_or_else(|| io::Error::other("the sandbox does not run"))?;
             let options =
                 options.clone().ip_or_hostname(Some(Ipv4Addr::LOCALHOST.to_string())).tcp_port(port);
@@ -135,20 +135,19 @@ impl Client {
         };
 
         let at_socket = |path: &PathBuf| Conn::new(options.clone().socket(path.to_str()));
-        let made = match &self.way {
+        let connected = match &self.way {
             Way::Socket(path) => at_socket(path),
             Way::Reserved { sandbox_pid, socket } => {
-                inside(process::find(sandbox_pid), RESERVED_PORT)?.or_else(|_| at_socket(socket))
+                in_sandbox(process::find(sandbox_pid), RESERVED_PORT)?.or_else(|_| at_socket(socket))
             }
-            Way::Upstream(sandboxes, name) => inside(sandboxes.find(name), UPSTREAM_PORT)?,
+            Way::Upstream(sandboxes, name) => in_sandbox(sandboxes.find(name), UPSTREAM_PORT)?,
         };
-        made.map_err(|error| failed(&error))
+        connected.map_err(|error| to_io_error(&error))
     }
 
     /// Executes one entry after the other, and returns the rows of the last. An entry may have several statements.
     pub(super) async fn ask(&self, statements: &[String]) -> io::Result<Vec<Line>> {
-        let current = || lock(&self.session);
-        let session = current().clone();
+        let session = lock(&self.session).clone();
         let answer = async {
             let client = self.clone();
             let statements = statements.to_vec();
@@ -164,8 +163,9 @@ impl Client {
         };
 
         vitals.while_working(STATEMENT_TIMEOUT, answer).await.unwrap_or_else(|| {
-            if !session.is_abandoned.swap(true, Ordering::Relaxed) {
-                *current() = Arc::default();
+            let was_abandoned = session.is_abandoned.swap(true, Ordering::Relaxed);
+            if !was_abandoned {
+                *lock(&self.session) = Arc::default();
             }
             Err(io::Error::other(SILENT))
         })
@@ -177,8 +177,9 @@ impl Client {
         connection: &mut Option<Conn>,
         statements: &[String],
     ) -> io::Result<Vec<Line>> {
-        let mut known = match connection.take() {
-            Some(known) => known,
+        // The connection is put back only if it stays usable.
+        let mut in_use = match connection.take() {
+            Some(idle) => idle,
             None => self.connect()?,
         };
 
@@ -188,21 +189,21 @@ impl Client {
                 return Err(io::Error::other(SILENT));
             }
 
-            rows = match all_rows(&mut known, statement) {
+            rows = match all_rows(&mut in_use, statement) {
                 Ok(rows) => rows,
                 Err(error) => {
                     // The connection stays usable after an SQL error from the server. After any other error
                     // its state is unknown.
                     if matches!(error, mysql::Error::MySqlError(_)) {
-                        *connection = Some(known);
+                        *connection = Some(in_use);
                     }
-                    return Err(failed(&error));
+                    return Err(to_io_error(&error));
                 }
             };
         }
 
-        *connection = Some(known);
-        Ok(rows.into_iter().map(line).collect())
+        *connection = Some(in_use);
+        Ok(rows.into_iter().map(to_line).collect())
     }
 
     /// Returns the first row of a result, which must exist.
@@ -223,7 +224,7 @@ fn all_rows(connection: &mut Conn, statements: &str) -> mysql::Result<Vec<Row>> 
     Ok(rows)
 }
 
-fn failed(error: &mysql::Error) -> io::Error {
+fn to_io_error(error: &mysql::Error) -> io::Error {
     io::Error::other(match error {
         mysql::Error::MySqlError(refusal) => refusal.message.clone(),
         other => {
@@ -233,12 +234,12 @@ fn failed(error: &mysql::Error) -> io::Error {
     })
 }
 
-fn line(row: Row) -> Line {
+fn to_line(row: Row) -> Line {
     let names: Vec<String> = row.columns_ref().iter().map(|column| column.name_str().into_owned()).collect();
-    names.into_iter().zip(row.unwrap().into_iter().map(text)).collect()
+    names.into_iter().zip(row.unwrap().into_iter().map(to_text)).collect()
 }
 
-fn text(value: Value) -> String {
+fn to_text(value: Value) -> String {
     match value {
         Value::NULL => String::new(),
         Value::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),

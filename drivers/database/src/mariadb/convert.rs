@@ -46,9 +46,8 @@ impl MariaDb {
 
         for table in self.here.ask(&[tables]).await?.iter().map(qualified_name) {
             let report = self.here.ask(&[format!("CHECK TABLE {table} FOR UPGRADE")]).await?;
-            if let Some(error) =
-                report.iter().find(|line| column(line, "Msg_type").eq_ignore_ascii_case("error"))
-            {
+            let error = report.iter().find(|line| column(line, "Msg_type").eq_ignore_ascii_case("error"));
+            if let Some(error) = error {
                 return Err(io::Error::other(format!(
                     "table {table} was not converted. A rebuild needs room for a copy of the table: scpctl db resize {} \
                      --storage {}MiB --wait. MariaDB reports: {}",
@@ -75,11 +74,11 @@ impl MariaDb {
         ];
 
         let mut programs = Vec::new();
-        let mut broken = Vec::new();
         for list in lists {
             programs.extend(self.here.ask(&[list]).await?);
         }
 
+        let mut broken = Vec::new();
         for program in programs {
             let kind = column(&program, "kind");
             let name = qualified_name(&program);

@@ -28,7 +28,7 @@ pub(super) fn create_table() -> String {
 }
 
 /// Statements that enable an event, and leave the rest of it as it is.
-fn enable(event: &Line) -> [String; 2] {
+fn statements_to_enable(event: &Line) -> [String; 2] {
     let db = column(event, "db");
     let name = column(event, "name");
     let (user, address) = column(event, "definer").rsplit_once('@').unwrap_or_default();
@@ -60,7 +60,7 @@ impl MariaDb {
 
         for event in self.here.ask(&[paused]).await? {
             // One broken event must not hold up a failover.
-            if let Err(error) = self.here.ask(&enable(&event)).await {
+            if let Err(error) = self.here.ask(&statements_to_enable(&event)).await {
                 tracing::error!(database = %self.site.database, %error, "an event stays disabled on the new primary");
             }
         }
@@ -76,13 +76,13 @@ impl MariaDb {
         }
 
         let enabled = format!("SELECT {KEY} AS id FROM mysql.event WHERE status = 'ENABLED'");
-        let status = format!(
+        let query = format!(
             "SELECT @@event_scheduler AS scheduler,
                 EXISTS ({enabled} EXCEPT SELECT id FROM {ENABLED}) OR
                 EXISTS (SELECT id FROM {ENABLED} EXCEPT {enabled}) AS differs"
         );
 
-        let status = self.here.one(&status).await?;
+        let status = self.here.one(&query).await?;
         let is_stalled = self.has_waiting_commits();
         let is_enabled = events::are_enabled(&self.site.settings.borrow());
         let wanted = if is_enabled && !is_stalled { "ON" } else { "OFF" };

@@ -51,10 +51,18 @@ impl Stop {
     }
 }
 
-/// Parses one number of an archived binlog's name, which is its range of transactions, `FROM_TO`. With diverged transactions it
-/// is `FROM_TO_SIGNER_FORK`, which adds the former primary's server id and the transaction after which it diverged.
-fn part(name: &str, index: usize) -> Option<u64> {
-    name.split(['_', '.']).nth(index)?.parse().ok()
+/// The numbers in an archived binlog's name, which is its range of transactions, `FROM_TO`. With diverged transactions it
+/// is `FROM_TO_SIGNER_FORK`, where `SIGNER` is the former primary's server id.
+#[derive(Clone, Copy)]
+enum NamePart {
+    /// The binlog's last transaction.
+    To = 1,
+    /// The transaction after which the former primary diverged.
+    Fork = 3,
+}
+
+fn parse_part(name: &str, part: NamePart) -> Option<u64> {
+    name.split(['_', '.']).nth(part as usize)?.parse().ok()
 }
 
 impl MariaDb {
@@ -89,7 +97,7 @@ impl MariaDb {
     /// beyond `stop`.
     async fn apply_archived(&self, log: &str, stop: Stop) -> io::Result<bool> {
         let (signer, applied) = self.applied().await?;
-        if part(log, 1).is_some_and(|end| end < applied.offset) {
+        if parse_part(log, NamePart::To).is_some_and(|end| end < applied.offset) {
             return Ok(false);
         }
 
@@ -98,10 +106,10 @@ impl MariaDb {
 
         let files = vec![self.site.data.join("tmp/binlog")];
         let mut pending = binlog::transactions(files.clone()).await?;
-        if pending
+        let has_conflict = pending
             .iter()
-            .any(|transaction| transaction.number == applied.offset && transaction.signer != signer)
-        {
+            .any(|transaction| transaction.number == applied.offset && transaction.signer != signer);
+        if has_conflict {
             return Err(io::Error::other(format!(
                 "two primaries archived different transactions with the number {}",
                 applied.offset
@@ -214,7 +222,7 @@ impl BackupSource for MariaDb {
 
         let (diverged, logs): (Vec<String>, Vec<String>) =
             logs.into_iter().partition(|log| how.aside.iter().any(|aside| log.starts_with(aside)));
-        if let Some(fork) = diverged.first().and_then(|name| part(name, 3)) {
+        if let Some(fork) = diverged.first().and_then(|name| parse_part(name, NamePart::Fork)) {
             self.apply_all(&logs, Stop::After(fork)).await?;
             self.apply_all(&diverged, Stop::Never).await?;
         } else {

@@ -53,7 +53,7 @@ impl PhysicalBackups {
         let script = killed_when_stdin_closes(&self.command().await);
         let stdin = whole(lifeline_inside.into_std()?)?;
         let stdout = whole(output_inside.into_std()?)?;
-        let copied = async {
+        let copy = async {
             let is_slow =
                 || self.site.vitals().requests().in_flight > 0 || scp_host::patience::is_overloaded();
             let copied = copy_unless_stalled(output, to, is_slow).await;
@@ -62,10 +62,11 @@ impl PhysicalBackups {
             (copied.is_ok().then_some(lifeline), copied)
         };
 
-        match tokio::join!(copied, self.site.shell(&script, stdin, stdout)) {
-            ((_, Ok(())), ended) => ended,
-            ((_, Err(error)), Ok(())) => Err(error),
-            ((_, Err(error)), Err(last_line)) => Err(io::Error::other(format!("{error} ({last_line})"))),
+        let ((_lifeline, copied), exited) = tokio::join!(copy, self.site.shell(&script, stdin, stdout));
+        match (copied, exited) {
+            (Ok(()), exited) => exited,
+            (Err(error), Ok(())) => Err(error),
+            (Err(error), Err(last_line)) => Err(io::Error::other(format!("{error} ({last_line})"))),
         }
     }
 

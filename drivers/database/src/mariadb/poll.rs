@@ -63,9 +63,10 @@ impl MariaDb {
         self.polled().is_read_only = column(&line, "is_read_only") == "1";
         self.start_purge(applied);
 
-        match me.is_replica() {
-            true => self.poll_replica(rows.next().map(Replica::from), applied).await,
-            false => self.poll_primary(me, applied).await,
+        if me.is_replica() {
+            self.poll_replica(rows.next().map(Replica::from), applied).await
+        } else {
+            self.poll_primary(me, applied).await
         }
     }
 
@@ -136,21 +137,25 @@ impl MariaDb {
         }
 
         self.advisor().get_or_insert_with(|| Advisor::start(self.here.separate(), self.probes.clone()));
-        let follower =
-            |line: &Line| Some((column(line, "node").parse().ok()?, column(line, "position").parse().ok()?));
-        let followers = followers.iter().filter_map(follower).collect();
+        let parse_follower = |line: &Line| {
+            let node = column(line, "node").parse().ok()?;
+            let offset = column(line, "position").parse().ok()?;
+            Some((node, offset))
+        };
+        let followers = followers.iter().filter_map(parse_follower).collect();
         Ok(Seen { position, followers, has_waiting_commits, ..Seen::default() })
     }
 
     async fn tend_sessions(&self, sessions: &[Line], followers: &[Line]) -> io::Result<()> {
-        let names: Vec<String> = match self.asked() {
+        let confirmers: Vec<String> = match self.asked() {
             Some(Asked::AnyOf(nodes)) => nodes.into_iter().map(confirmer).collect(),
             Some(Asked::Nobody) | None => Vec::new(),
         };
 
-        let is_dismissed = |user: &str| user.starts_with(CONFIRMS) && !names.iter().any(|name| name == user);
+        let is_dismissed =
+            |user: &str| user.starts_with(CONFIRMS) && !confirmers.iter().any(|name| name == user);
         if sessions.iter().any(|session| is_dismissed(column(session, "User"))) {
-            self.dismiss(&names).await?;
+            self.dismiss(&confirmers).await?;
         }
 
         if !sessions.iter().any(|session| column(session, "State").starts_with(WAITS_FOR_REPLICA)) {
@@ -160,6 +165,6 @@ impl MariaDb {
 
         self.end_obstacles().await?;
         let written = self.look_at_waits().await?;
-        self.release(written, &names, followers).await
+        self.release(written, &confirmers, followers).await
     }
 }

@@ -47,22 +47,24 @@ impl MariaDb {
     /// a restart, so it is then read from the relay logs.
     pub(super) async fn received(&self, replica: Option<&Replica>) -> io::Result<Position> {
         let known = replica.map(|replica| replica.received).unwrap_or_default();
-        let dir = match staging(&self.site) {
-            staged if staged.exists() => staged,
-            _ if known == Position::default() && !replica.is_some_and(|replica| replica.applies) => {
-                self.data()
-            }
-            _ => return Ok(known),
+        let is_applying = replica.is_some_and(|replica| replica.applies);
+        let staged = staging(&self.site);
+        let dir = if staged.exists() {
+            staged
+        } else if known == Position::default() && !is_applying {
+            self.data()
+        } else {
+            return Ok(known);
         };
 
         let files = config::logs(&dir, "relay");
-        let scanned = || lock(&self.scanned);
-        if scanned().files != files {
-            let all = binlog::transactions(relay_logs(&dir)).await?;
-            *scanned() = Scanned { files, end: all.last().map(Transaction::position).unwrap_or_default() };
+        if lock(&self.scanned).files != files {
+            let transactions = binlog::transactions(relay_logs(&dir)).await?;
+            let end = transactions.last().map(Transaction::position).unwrap_or_default();
+            *lock(&self.scanned) = Scanned { files, end };
         }
 
-        Ok(scanned().end.max(known))
+        Ok(lock(&self.scanned).end.max(known))
     }
 
     /// Applies the relay logs up to `received`. Replication is stopped before and afterwards.
@@ -126,23 +128,25 @@ impl MariaDb {
     /// Applies the consecutive transactions in `pending` from log files outside the data directory, without a
     /// time limit. The files must have no complete transaction after the last one in `pending`.
     pub(super) async fn apply(&self, files: &[PathBuf], pending: &[Transaction]) -> io::Result<()> {
-        let applied = async {
-            let Some(last) = pending.last() else { return Ok(()) };
-            loop {
-                let applied = self.applied_number().await?;
-                let Some(first) = pending.iter().find(|transaction| transaction.number > applied) else {
-                    return Ok(());
-                };
-                self.start_sql_thread(files, first).await?;
-                self.wait_for_sql_thread(last.number).await?;
-                self.run(&["STOP SLAVE"]).await?;
-            }
-        };
-        let applied = applied.await;
+        let outcome = self.replay_until_applied(files, pending).await;
 
         // Drop the temporary replay indexes after an error too, because they can make a later `ALTER TABLE` fail.
         self.drop_replay_indexes().await;
-        applied
+        outcome
+    }
+
+    /// Runs the SQL thread, and starts it again each time that it was stopped to add an index.
+    async fn replay_until_applied(&self, files: &[PathBuf], pending: &[Transaction]) -> io::Result<()> {
+        let Some(last) = pending.last() else { return Ok(()) };
+        loop {
+            let applied = self.applied_number().await?;
+            let Some(first) = pending.iter().find(|transaction| transaction.number > applied) else {
+                return Ok(());
+            };
+            self.start_sql_thread(files, first).await?;
+            self.wait_for_sql_thread(last.number).await?;
+            self.run(&["STOP SLAVE"]).await?;
+        }
     }
 
     async fn start_sql_thread(&self, files: &[PathBuf], first: &Transaction) -> io::Result<()> {
@@ -189,16 +193,22 @@ impl MariaDb {
     async fn wait_for_sql_thread(&self, number: u64) -> io::Result<()> {
         let mut scans = ScanCheck::new();
         while !self.interrupt_scan(&mut scans).await? {
-            match (self.replica().await, self.applied().await) {
-                (_, Ok((_, applied))) if applied.offset >= number => return Ok(()),
-                (Ok(Some(Replica { applies: false, error, .. })), Ok(_)) => {
+            let replica = self.replica().await;
+            if let Ok((_, applied)) = self.applied().await {
+                if applied.offset >= number {
+                    return Ok(());
+                }
+                if let Ok(Some(Replica { applies: false, error, .. })) = replica {
                     let why = error.unwrap_or_else(|| "the SQL thread stopped".into());
                     return Err(io::Error::other(format!("its log cannot be applied: {why}")));
                 }
-                _ if !self.site.is_running() => return Err(self.last_words()),
-                // Keep waiting, because the engine may be slow to answer during a large transaction.
-                _ => sleep(LOOK_EVERY * 5).await,
             }
+
+            if !self.site.is_running() {
+                return Err(self.last_words());
+            }
+            // Keep waiting, because the engine may be slow to answer during a large transaction.
+            sleep(LOOK_EVERY * 5).await;
         }
 
         Ok(())

@@ -148,7 +148,8 @@ impl MariaDb {
     /// Reconnecting discards a partly received transaction, so commits do not count as stalled while one is arriving.
     pub(super) fn should_reconnect(&self, replica: &Replica, answer: &Answer) -> bool {
         let joined = *lock(&self.joined);
-        let is_new = joined.is_some_and(|at| at.elapsed() < JOIN_EVERY);
+        let has_just_joined = joined.is_some_and(|at| at.elapsed() < JOIN_EVERY);
+
         let mut stall = lock(&self.stall);
         let unchanged = stall.take().filter(|stall| stall.read_to == replica.read_to);
         let since = match unchanged {
@@ -162,7 +163,8 @@ impl MariaDb {
         let is_stalled = answer.is_waiting
             && since.elapsed() > STALLED_AFTER
             && self.site.vitals().requests().in_flight == 0;
-        answer.is_asked != (replica.user == self.confirmer()) || answer.is_asked && is_stalled && !is_new
+        let is_confirming = replica.user == self.confirmer();
+        answer.is_asked != is_confirming || answer.is_asked && is_stalled && !has_just_joined
     }
 
     /// Whether the replica's last attempt to connect is still in progress. The caller must not restart it, or
@@ -170,13 +172,13 @@ impl MariaDb {
     pub(super) async fn is_joining(&self, answer: &Answer) -> io::Result<bool> {
         let joined = *lock(&self.joined);
         let Some(elapsed) = joined.map(|at| at.elapsed()) else { return Ok(false) };
-        let is_right = |replica: Replica| {
+        let is_in_progress = |replica: Replica| {
             // Use the longer timeout for a replica that is receiving too, because it may have connected since the caller checked.
             let within =
                 if replica.is_preparing || replica.receives { PREPARED_WITHIN } else { CONNECTED_WITHIN };
             elapsed <= within && replica.applies && answer.is_asked == (replica.user == self.confirmer())
         };
-        Ok(self.replica().await?.is_some_and(is_right))
+        Ok(self.replica().await?.is_some_and(is_in_progress))
     }
 
     pub(super) async fn join(&self, confirms: bool) -> io::Result<()> {

@@ -27,20 +27,37 @@ const STUCK_AFTER: Duration = Duration::from_secs(1);
 /// session until it is acknowledged, and MariaDB never writes more than two of them to the binlog meanwhile.
 const PULSES_MAX: u32 = 2;
 
+/// A log position, and since when it has not changed.
+#[derive(Clone, Copy)]
+struct Standstill {
+    since: Instant,
+    position: Position,
+}
+
+impl Standstill {
+    /// Continues the `earlier` standstill if it is at this position, and otherwise begins a new one.
+    fn at(position: Position, earlier: Option<Self>) -> Self {
+        match earlier {
+            Some(earlier) if earlier.position == position => earlier,
+            Some(_) | None => Self { since: Instant::now(), position },
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Waits {
     /// The latest write that was issued to make a replica acknowledge.
     pulse: Option<JoinHandle<()>>,
     /// Since when sessions have been waiting although nothing is written, and the primary's position.
-    since: Option<(Instant, Position)>,
+    written: Option<Standstill>,
     /// Since when a replica has been reporting the same log position, and that position.
-    received: Option<(Instant, Position)>,
+    received: Option<Standstill>,
 }
 
 impl MariaDb {
     pub(super) fn forget_waits(&self) {
         let mut waits = lock(&self.waits);
-        waits.since = None;
+        waits.written = None;
         waits.received = None;
     }
 
@@ -59,7 +76,7 @@ impl MariaDb {
         let (_, written) = self.applied().await?;
         let mut waits = lock(&self.waits);
         if !is_waiting {
-            waits.since = None;
+            waits.written = None;
             return Ok(None);
         }
 
@@ -72,15 +89,14 @@ impl MariaDb {
             }));
         }
 
-        let same = waits.since.filter(|(_, at)| *at == written);
-        waits.since = Some(same.unwrap_or((Instant::now(), written)));
+        waits.written = Some(Standstill::at(written, waits.written));
         Ok(Some(written))
     }
 
     /// Whether commits have been waiting for a while, as of the last poll.
     pub(super) fn has_waiting_commits(&self) -> bool {
         let waits = lock(&self.waits);
-        waits.since.is_some_and(|(since, _)| since.elapsed() > STUCK_AFTER)
+        waits.written.is_some_and(|written| written.since.elapsed() > STUCK_AFTER)
     }
 
     /// Disconnects clients that still wait for the acknowledgement of transactions that a replica already
@@ -101,14 +117,16 @@ impl MariaDb {
             return Ok(());
         }
 
-        let (since, _) = {
-            let received = &mut lock(&self.waits).received;
-            *received.insert(received.filter(|(_, at)| *at == written).unwrap_or((Instant::now(), written)))
+        let received = {
+            let mut waits = lock(&self.waits);
+            let received = Standstill::at(written, waits.received);
+            waits.received = Some(received);
+            received
         };
 
         // Give the replica some more time, because it reports a transaction before its final sync, and
         // acknowledges it only afterwards.
-        if since.elapsed() <= STUCK_AFTER + self.slack() {
+        if received.since.elapsed() <= STUCK_AFTER + self.slack() {
             return Ok(());
         }
 
@@ -157,8 +175,8 @@ impl MariaDb {
     }
 
     pub(super) async fn end_sessions(&self, which: &str) -> io::Result<()> {
-        let which = format!("SELECT ID AS id FROM information_schema.PROCESSLIST WHERE {which}");
-        for line in self.here.ask(&[which]).await? {
+        let query = format!("SELECT ID AS id FROM information_schema.PROCESSLIST WHERE {which}");
+        for line in self.here.ask(&[query]).await? {
             // The session may have ended by itself.
             let _ = self.run(&[&format!("KILL {}", column(&line, "id"))]).await;
         }

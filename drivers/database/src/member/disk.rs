@@ -43,7 +43,7 @@ impl DiskState {
         self.is_growth_due || self.is_conversion_due
     }
 
-    fn has_failed(&self, order: &EnsureMember) -> bool {
+    fn has_failed_recently(&self, order: &EnsureMember) -> bool {
         self.failed
             .is_some_and(|(generation, at)| generation == order.generation && at.elapsed() < RETRY_AFTER)
     }
@@ -99,11 +99,12 @@ impl RunningMember {
         let disk = Disk { image: &image, size_mib, at: &at, owner, key: secrets.disk.as_ref() };
         self.disk.mounted = storage::ensure(&disk).await?;
         self.disk.is_conversion_due = self.is_conversion_due(order, &disk);
-        self.disk.is_growth_due = self.disk.mounted.needs_remount && !self.disk.has_failed(order);
+        self.disk.is_growth_due = self.disk.mounted.needs_remount && !self.disk.has_failed_recently(order);
 
         let converts = self.disk.is_conversion_due && order.may_restart;
         let is_stopped = process::find(&self.place.running().join("engine.pid")).is_none();
-        if !is_stopped || !converts && !self.disk.is_growth_due {
+        let has_work = converts || self.disk.is_growth_due;
+        if !is_stopped || !has_work {
             return Ok(());
         }
 
@@ -143,12 +144,18 @@ impl RunningMember {
             Role::Halted | Role::Dormant => false,
         };
 
-        if disk.key.is_none() || self.disk.mounted.is_encrypted || !may_pause || self.disk.has_failed(order) {
+        if disk.key.is_none()
+            || self.disk.mounted.is_encrypted
+            || !may_pause
+            || self.disk.has_failed_recently(order)
+        {
             return false;
         }
 
-        encrypted::has_room_to_convert(disk.image, disk.at)
-            .inspect_err(|error| self.disk.report(order, error))
-            .is_ok()
+        if let Err(error) = encrypted::has_room_to_convert(disk.image, disk.at) {
+            self.disk.report(order, &error);
+            return false;
+        }
+        true
     }
 }

@@ -163,7 +163,8 @@ impl RunningMember {
 
         let outage = self.outage.get_or_insert_with(Outage::new);
         outage.connected_since = None;
-        if outage.is_final(engine, if is_needed { GIVEN_UP_AFTER } else { DIVERGED_AFTER }).await {
+        let patience = if is_needed { GIVEN_UP_AFTER } else { DIVERGED_AFTER };
+        if outage.is_final(engine, patience).await {
             self.set_aside(engine).await?;
             self.copy(engine, order, "it cannot follow the primary").await?;
             return Ok(MemberRun::Starting);
@@ -215,10 +216,11 @@ impl RunningMember {
         seen: &Seen,
     ) -> io::Result<MemberRun> {
         self.keep(|note| note.timeline = note.timeline.max(seen.position.timeline))?;
-        if let Some(outage) = &mut self.outage
-            && outage.connected_since.get_or_insert_with(Instant::now).elapsed() < STEADY_AFTER
-        {
-            return Ok(MemberRun::Starting);
+        if let Some(outage) = &mut self.outage {
+            let connected_since = outage.connected_since.get_or_insert_with(Instant::now);
+            if connected_since.elapsed() < STEADY_AFTER {
+                return Ok(MemberRun::Starting);
+            }
         }
 
         self.outage = None;
@@ -267,7 +269,10 @@ impl RunningMember {
             self.copy(engine, order, &format!("it cannot be rewound: {error}")).await?;
         }
 
-        self.keep(|note| (note.was_primary, note.is_rewinding) = (false, false))
+        self.keep(|note| {
+            note.was_primary = false;
+            note.is_rewinding = false;
+        })
     }
 
     /// Saves the member's diverged transactions. It gives up eventually if they cannot be read, because the
@@ -278,8 +283,8 @@ impl RunningMember {
         let database = site.database;
         let started_at = Instant::now();
         loop {
-            let is_last = started_at.elapsed() > ASIDE_WITHIN;
-            if is_last {
+            let is_last_attempt = started_at.elapsed() > ASIDE_WITHIN;
+            if is_last_attempt {
                 engine.reach().await?;
             }
 
@@ -294,7 +299,7 @@ impl RunningMember {
 
             match saved {
                 Ok(()) => return Ok(()),
-                Err(error) if is_last => {
+                Err(error) if is_last_attempt => {
                     tracing::error!(%database, %error, "what only a former primary had is gone");
                     return Ok(());
                 }
@@ -345,19 +350,21 @@ impl RunningMember {
         self.is_making = true;
 
         if let Err(error) = engine.copy().await {
-            let is_early = engine.reach().await.is_err();
-            return Err(if is_early {
-                io::Error::other(texts::waits_for_primary_to_answer())
-            } else {
-                error
-            });
+            if engine.reach().await.is_err() {
+                return Err(io::Error::other(texts::waits_for_primary_to_answer()));
+            }
+            return Err(error);
         }
 
         self.is_making = false;
         self.sequence.reset().await?;
         self.sync_disk().await?;
         self.outage = None;
-        self.keep(|note| (note.is_made, note.was_primary, note.is_rewinding) = (true, false, false))?;
+        self.keep(|note| {
+            note.is_made = true;
+            note.was_primary = false;
+            note.is_rewinding = false;
+        })?;
         storage::discard_damaged(&self.place.image())
     }
 
@@ -370,24 +377,7 @@ impl RunningMember {
         self.require_data(order)?;
 
         if engine.is_running() {
-            match engine.look().await {
-                Ok(seen) if seen.is_replica => {}
-                Ok(_) => engine.stop().await?,
-                // PostgreSQL never opens as a standby if its log ends in a transaction with over 64
-                // subtransactions. A recovery as primary, without clients, ends that transaction.
-                Err(error) if self.note().was_primary && is_stuck_standby(engine, &error) => {
-                    engine.stop().await?;
-                    self.start(engine, order, Mode::Primary).await?;
-                    engine.stop().await?;
-                }
-                // A replica must add nothing to its log. It stays stopped until it gets a role.
-                Err(error) if is_stuck_standby(engine, &error) => {
-                    engine.stop().await?;
-                    self.log_end = Some(engine.log_end().await?);
-                    tracing::warn!(database = %order.database, "a replica accepts no queries; its position was read from its log");
-                }
-                Err(error) => return Err(error),
-            }
+            self.stop_unless_open_as_replica(engine, order).await?;
         }
 
         if let Some(position) = self.log_end {
@@ -413,5 +403,31 @@ impl RunningMember {
         // Read the log position again, to include what was in flight when replication stopped.
         let seen = engine.look().await?;
         Ok(MemberRun::Halted(self.position(&seen)))
+    }
+
+    /// Stops a running engine that is a primary, or that accepts no queries as a standby.
+    async fn stop_unless_open_as_replica(
+        &mut self,
+        engine: &dyn Engine,
+        order: &EnsureMember,
+    ) -> io::Result<()> {
+        match engine.look().await {
+            Ok(seen) if seen.is_replica => return Ok(()),
+            Ok(_) => return engine.stop().await,
+            Err(error) if is_stuck_standby(engine, &error) => engine.stop().await?,
+            Err(error) => return Err(error),
+        }
+
+        if self.note().was_primary {
+            // PostgreSQL never opens as a standby if its log ends in a transaction with over 64
+            // subtransactions. A recovery as primary, without clients, ends that transaction.
+            self.start(engine, order, Mode::Primary).await?;
+            return engine.stop().await;
+        }
+
+        // A replica must add nothing to its log. It stays stopped until it gets a role.
+        self.log_end = Some(engine.log_end().await?);
+        tracing::warn!(database = %order.database, "a replica accepts no queries; its position was read from its log");
+        Ok(())
     }
 }

@@ -65,13 +65,15 @@ pub(super) async fn run(
 
         tells.engine.send_replace(member.engine.clone());
         let run = match turn {
+            // A change of role has cancelled the iteration.
             None => continue,
             // A successful poll does not prove that the disk works, because the engine answers polls from
             // memory.
             Some(Ok(_)) if is_disk_hung.load(Ordering::Relaxed) => {
                 MemberRun::Failing(texts::disk_completed_no_request())
             }
-            Some(turn) => turn.unwrap_or_else(|error| MemberRun::Failing(Text::of(&error))),
+            Some(Ok(run)) => run,
+            Some(Err(error)) => MemberRun::Failing(Text::of(&error)),
         };
 
         let holds_clients = member.held_since.is_some() && matches!(run, MemberRun::Serving { .. });
@@ -86,7 +88,8 @@ pub(super) async fn run(
     }
 }
 
-fn report(member: &RunningMember, order: &EnsureMember, run: MemberRun, Tells { facts, said, .. }: &Tells) {
+fn report(member: &RunningMember, order: &EnsureMember, run: MemberRun, tells: &Tells) {
+    let Tells { facts, said, .. } = tells;
     let EnsureMember { database, epoch, generation, revision, .. } = *order;
     if let MemberRun::Failing(error) = &run
         && said.borrow().run != run
@@ -101,7 +104,12 @@ fn report(member: &RunningMember, order: &EnsureMember, run: MemberRun, Tells { 
 
     // Always repeat the report of a halted member: a failover waits for it, and the agent may since have
     // received an older answer to an op.
-    if (is_new || matches!(fact.run, MemberRun::Halted(_))) && facts.try_send(Fact::Member(fact)).is_err() {
+    let is_halted = matches!(fact.run, MemberRun::Halted(_));
+    if !is_new && !is_halted {
+        return;
+    }
+
+    if facts.try_send(Fact::Member(fact)).is_err() {
         tracing::debug!(%database, "a member's report waits for the next observation");
     }
 }

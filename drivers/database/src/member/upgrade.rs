@@ -26,7 +26,7 @@ use crate::{
     version::Programs,
 };
 
-fn converting(order: &EnsureMember) -> Option<&Upgrade> {
+fn upgrade_to_convert(order: &EnsureMember) -> Option<&Upgrade> {
     let is_primary = matches!(order.role, Role::Primary { .. });
     order.upgrade.as_ref().filter(|upgrade| upgrade.phase == UpgradePhase::Converting && is_primary)
 }
@@ -60,7 +60,10 @@ impl RunningMember {
             return Ok(());
         }
 
-        self.keep(|note| (note.version, note.period_since) = (order.version.clone(), order.period_since))
+        self.keep(|note| {
+            note.version = order.version.clone();
+            note.period_since = order.period_since;
+        })
     }
 
     /// Whether this member's data predates a version conversion that another member made.
@@ -82,26 +85,37 @@ impl RunningMember {
 
     /// Converts a primary's data, or replaces it after a failed conversion. Returns whether the member must not serve.
     pub(super) async fn convert_if_due(&mut self, order: &EnsureMember) -> io::Result<bool> {
-        match (converting(order), self.note().conversion) {
-            (None, None) => Ok(false),
-            (None, Some(failed)) => self.roll_back(order, failed.archived_until).await.map(|()| false),
-            (Some(upgrade), noted) => {
-                let reported = self.upgrade_report.as_ref().filter(|report| report.id == upgrade.id);
-                let outcome = match (reported.map(|report| report.outcome.clone()), noted) {
-                    (Some(failed @ UpgradeOutcome::Failed(_)), _) => failed,
-                    (_, Some(noted)) if noted.id == upgrade.id && noted.is_done => {
-                        UpgradeOutcome::Converted(noted.archived_until)
-                    }
-                    (_, Some(_)) => UpgradeOutcome::Failed("the conversion was interrupted".into()),
-                    (_, None) => match self.convert(order, upgrade).await {
-                        Ok(until) => UpgradeOutcome::Converted(until),
-                        Err(error) => UpgradeOutcome::Failed(format!("the conversion failed: {error}")),
-                    },
-                };
-
-                self.upgrade_report = Some(UpgradeReport { id: upgrade.id, outcome });
-                Ok(true)
+        let Some(upgrade) = upgrade_to_convert(order) else {
+            if let Some(failed) = self.note().conversion {
+                self.roll_back(order, failed.archived_until).await?;
             }
+            return Ok(false);
+        };
+
+        let outcome = self.convert_once(order, upgrade).await;
+        self.upgrade_report = Some(UpgradeReport { id: upgrade.id, outcome });
+        Ok(true)
+    }
+
+    /// Converts the data, unless an earlier attempt has already decided the outcome.
+    async fn convert_once(&mut self, order: &EnsureMember, upgrade: &Upgrade) -> UpgradeOutcome {
+        if let Some(report) = &self.upgrade_report
+            && report.id == upgrade.id
+            && matches!(report.outcome, UpgradeOutcome::Failed(_))
+        {
+            return report.outcome.clone();
+        }
+
+        let conversion = self.note().conversion;
+        match conversion {
+            Some(noted) if noted.id == upgrade.id && noted.is_done => {
+                UpgradeOutcome::Converted(noted.archived_until)
+            }
+            Some(_) => UpgradeOutcome::Failed("the conversion was interrupted".into()),
+            None => match self.convert(order, upgrade).await {
+                Ok(until) => UpgradeOutcome::Converted(until),
+                Err(error) => UpgradeOutcome::Failed(format!("the conversion failed: {error}")),
+            },
         }
     }
 
@@ -110,6 +124,7 @@ impl RunningMember {
         self.require_data(order)?;
         conversion::check_space(&self.current_site())?;
         let target = self.await_programs(order, &upgrade.to).await?;
+
         let engine = self.shared_engine();
         tracing::info!(database = %order.database, to = upgrade.to, "its primary stops for a conversion");
         // A failure is harmless: this step only shortens the shutdown.
@@ -118,6 +133,7 @@ impl RunningMember {
         self.keeper = None;
         self.watchdog = None;
         engine.stop().await?;
+
         // Restart the engine, so that no session is left that could write after the last log is archived.
         self.start(&*engine, order, Mode::Primary).await?;
         let site = self.current_site();
@@ -128,8 +144,8 @@ impl RunningMember {
             site.clone(),
             backup_stores,
             self.backup_spec(order),
-        );
-        let archived = archived.await;
+        )
+        .await;
         engine.stop().await?;
         let archived_until =
             archived.map_err(|error| io::Error::other(format!("its log was not archived: {error}")))?;
@@ -215,8 +231,8 @@ impl RunningMember {
     /// Returns the upgrade rehearsal that is due, once the target version's programs are on this node.
     pub(super) async fn rehearsal(&mut self, order: &EnsureMember) -> Option<Rehearsal> {
         let upgrade = order.upgrade.as_ref().filter(|upgrade| upgrade.phase == UpgradePhase::Rehearsing)?;
-        let found = self.find_programs(order, &upgrade.to).await;
-        match found {
+        let programs = self.find_programs(order, &upgrade.to).await;
+        match programs {
             Ok(target) => Some(Rehearsal { id: upgrade.id, target, locale: order.locale.clone() }),
             // Keep waiting while the city has not built the new version's root file system. If that build
             // fails, the replicated state fails the upgrade.
@@ -224,11 +240,10 @@ impl RunningMember {
                 self.awaits_root_since = None;
                 None
             }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
             Err(error) => {
                 let outcome = UpgradeOutcome::Failed(error.to_string());
-                if error.kind() != io::ErrorKind::WouldBlock {
-                    self.upgrade_report = Some(UpgradeReport { id: upgrade.id, outcome });
-                }
+                self.upgrade_report = Some(UpgradeReport { id: upgrade.id, outcome });
                 None
             }
         }

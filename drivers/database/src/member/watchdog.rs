@@ -47,7 +47,7 @@ impl Watchdog {
         let watch = async move {
             loop {
                 tokio::select! {
-                    () = until_hung(INTERVAL, || inspect(&*engine, &site, kind)) => {}
+                    () = until_hung(INTERVAL, || find_blocked(&*engine, &site, kind)) => {}
                     () = until_hung(DEADLOCK_INTERVAL, || find_deadlocked(&*engine, &site)) => {}
                     () = until_hung(DEADLOCK_INTERVAL, || find_spinning(&site, kind)) => {}
                 }
@@ -80,7 +80,7 @@ impl Progress {
 
 /// Connects to an engine, which makes its main thread run. Returns `None` if the engine is known to be
 /// healthy, or does not listen because it is starting or stopping.
-async fn inspect(engine: &dyn Engine, site: &Site, kind: database::Engine) -> Option<Progress> {
+async fn find_blocked(engine: &dyn Engine, site: &Site, kind: database::Engine) -> Option<Progress> {
     let pid = process::find(&site.pid)?;
     let is_well = match kind {
         // Use a query for MariaDB, because it logs every connection that does not log in.
@@ -121,10 +121,15 @@ impl Pauses {
         let stat = read("stat")?;
         let status = read("status")?;
 
-        // The fields are numbered as in proc(5). Time in the kernel is left out, because it includes memory reclaim.
-        let field = |number: usize| stat.rsplit_once(") ")?.1.split(' ').nth(number - 3)?.parse::<u64>().ok();
+        // The fields are numbered as in proc(5), where the third follows the program's name in parentheses. Time in
+        // the kernel is left out, because it includes memory reclaim.
+        let (_, after_name) = stat.rsplit_once(") ")?;
+        let field = |number: usize| after_name.split(' ').nth(number - 3)?.parse::<u64>().ok();
         let sleeps = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
-        Some((Self { pid, sleeps: sleeps.trim().parse().ok()?, page_faults: field(10)? }, field(14)?))
+        let sleeps = sleeps.trim().parse().ok()?;
+        let page_faults = field(10)?;
+        let user_ticks = field(14)?;
+        Some((Self { pid, sleeps, page_faults }, user_ticks))
     }
 
     /// Returns the main thread's counters if it was in a busy loop throughout `period`.
@@ -173,9 +178,14 @@ async fn until_hung<T: PartialEq, F: Future<Output = Option<T>>>(
 
     while checks < HUNG_AFTER_CHECKS {
         ticks.tick().await;
-        let progress = inspect().await;
-        checks = u32::from(progress.is_some()) + if progress == last { checks } else { 0 };
-        last = progress;
+        let symptom = inspect().await;
+        if symptom != last {
+            checks = 0;
+        }
+        if symptom.is_some() {
+            checks += 1;
+        }
+        last = symptom;
     }
 }
 

@@ -43,6 +43,7 @@ const READY: &[u8] = b"Z\0\0\0\x05";
 /// Maximum length of a log line that is read. A logged statement can be of any length.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
+/// Matches the warning, and captures the client's port. Restricted users connect from 127.0.0.2.
 static CANCELLED: LazyLock<Regex> = LazyLock::new(|| {
     let line = r"(?-u)127\.0\.0\.[12]\((\d+)\) WARNING:  canceling wait for synchronous replication";
     Regex::new(line).expect("the pattern is valid")
@@ -106,13 +107,13 @@ impl Log {
 
     /// Brings [`Self::cancelled`] up to date. It takes at most two system calls while nothing is logged.
     fn cancelled(&mut self) -> io::Result<&mut BTreeSet<u16>> {
-        let seen = self.file.metadata()?;
-        if !engine_log::has_space(&self.file, &seen)? {
+        let metadata = self.file.metadata()?;
+        if !engine_log::has_space(&self.file, &metadata)? {
             self.losses += 1;
             return Err(io::Error::other("the disk of the engine's log is full"));
         }
 
-        let length = seen.len();
+        let length = metadata.len();
         if length < self.offset {
             if let Ok(rotated) = fs::File::open(&self.rotated) {
                 scan(&rotated, self.offset, &mut self.cancelled)?;
@@ -126,7 +127,10 @@ impl Log {
                 // The log was rotated during the scan.
                 return self.cancelled();
             }
-            self.losses += u64::from(after_hole(&self.file, self.offset) > self.offset);
+            let has_lost_lines = after_hole(&self.file, self.offset) > self.offset;
+            if has_lost_lines {
+                self.losses += 1;
+            }
             self.offset = end;
         }
 
@@ -149,10 +153,16 @@ fn scan(mut file: &fs::File, mut offset: u64, ports: &mut BTreeSet<u16>) -> io::
             return Ok(offset);
         }
         offset += length;
-        ports.extend(
-            CANCELLED.captures(&line).and_then(|found| str::from_utf8(&found[1]).ok()?.parse::<u16>().ok()),
-        );
+        if let Some(port) = cancelled_port(&line) {
+            ports.insert(port);
+        }
     }
+}
+
+/// The client's port, if the log line is a warning about a cancelled wait for a replica.
+fn cancelled_port(line: &[u8]) -> Option<u16> {
+    let captures = CANCELLED.captures(line)?;
+    str::from_utf8(&captures[1]).ok()?.parse().ok()
 }
 
 struct Guarded {
@@ -169,7 +179,8 @@ impl Guarded {
     /// Marks the session as busy. Log lines that were lost while it was idle are disregarded, because it had
     /// no commit in progress then.
     fn begin_request(&mut self) -> io::Result<()> {
-        if std::mem::take(&mut self.is_idle) {
+        if self.is_idle {
+            self.is_idle = false;
             let mut log = lock(&self.log);
             log.cancelled()?;
             self.losses = log.losses;

@@ -178,17 +178,19 @@ fn used_by_scripts(
 ) -> io::Result<BTreeSet<String>> {
     let mut used = BTreeSet::new();
     for version in versions {
-        let own = format!("{version}.sql");
-        let earlier = format!("{}--", version.split("--").next().unwrap_or_default());
-        let prefix = if dir.join(&own).exists() { own } else { earlier };
+        let own_script = format!("{version}.sql");
+        let any_script = format!("{}--", version.split("--").next().unwrap_or_default());
+        let prefix = if dir.join(&own_script).exists() { own_script } else { any_script };
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(&prefix) {
-                let script = String::from_utf8_lossy(&fs::read(entry.path())?).into_owned();
-                used.extend(used_by(names, &script));
-                if !composable.is_empty() && has_dynamic_sql(&script) {
-                    used.extend(composable.iter().cloned());
-                }
+            if !entry.file_name().to_string_lossy().starts_with(&prefix) {
+                continue;
+            }
+
+            let script = String::from_utf8_lossy(&fs::read(entry.path())?).into_owned();
+            used.extend(used_by(names, &script));
+            if !composable.is_empty() && has_dynamic_sql(&script) {
+                used.extend(composable.iter().cloned());
             }
         }
     }
@@ -210,10 +212,11 @@ fn used_by(names: &BTreeSet<String>, script: &str) -> Vec<String> {
     let words: HashSet<&str> = script.split(|c| !is_word(c)).filter(|word| !word.is_empty()).collect();
     let is_used = |name: &&String| {
         let name = name.to_ascii_lowercase();
-        match name.chars().all(is_word) {
-            true => words.contains(name.as_str()),
-            false => name.chars().all(|c| c.is_ascii_punctuation()) || script.contains(&name),
+        if name.chars().all(is_word) {
+            return words.contains(name.as_str());
         }
+        let is_operator = name.chars().all(|c| c.is_ascii_punctuation());
+        is_operator || script.contains(&name)
     };
     names.iter().filter(is_used).cloned().collect()
 }

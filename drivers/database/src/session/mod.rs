@@ -76,12 +76,12 @@ pub(crate) async fn serve(route: &Route, client: Box<dyn Stream>) -> io::Result<
     let served = async {
         match route.engine()? {
             Engine::Postgres => {
-                let session = logged_in(route, leads, postgres::log_in(&mut ends, route)).await?;
+                let session = await_login(route, leads, postgres::log_in(&mut ends, route)).await?;
                 drop(waiting);
                 ends.run(session, route).await
             }
             Engine::Mysql => {
-                let session = logged_in(route, leads, mysql::log_in(&mut ends, route)).await?;
+                let session = await_login(route, leads, mysql::log_in(&mut ends, route)).await?;
                 drop(waiting);
                 ends.run(session, route).await
             }
@@ -102,7 +102,8 @@ fn tls_required(options: &str) -> String {
     )
 }
 
-async fn logged_in<T>(
+/// Waits for a login, until it times out or its member loses its role.
+async fn await_login<T>(
     route: &Route,
     leads: Leads,
     login: impl Future<Output = io::Result<T>>,
@@ -139,7 +140,7 @@ impl Ends {
         loop {
             self.connect(route).await;
             let leads = self.leads;
-            match logged_in(route, leads, session.restore(self, route)).await {
+            match await_login(route, leads, session.restore(self, route)).await {
                 Err(error) if is_lost_connection(&error) || !route.is_current(leads) => {
                     tracing::info!(database = %route.database, %error, "a session's move is retried");
                     sleep(PAUSE).await;
@@ -204,15 +205,15 @@ impl Ends {
             }
 
             poll_fn(|context| {
-                let mut went_on = client.poll_send(context) | engine.poll_send(context);
+                let mut has_progressed = client.poll_send(context) | engine.poll_send(context);
                 // Return before reading more. Otherwise a fast client's next request would be forwarded
                 // first, and the idle moment in which the session can move to another member would be missed.
-                if is_stopping && went_on {
+                if is_stopping && has_progressed {
                     return Poll::Ready(());
                 }
-                went_on |= engine.has_room() && client.poll_receive(context);
-                went_on |= client.has_room() && engine.poll_receive(context);
-                if went_on { Poll::Ready(()) } else { Poll::Pending }
+                has_progressed |= engine.has_room() && client.poll_receive(context);
+                has_progressed |= client.has_room() && engine.poll_receive(context);
+                if has_progressed { Poll::Ready(()) } else { Poll::Pending }
             })
             .await;
         }

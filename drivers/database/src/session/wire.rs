@@ -98,15 +98,18 @@ impl Wire {
         mut each: impl FnMut(&[u8], &mut BytesMut) -> io::Result<()>,
     ) -> io::Result<()> {
         loop {
+            // Forward the rest of a large message without reading it.
             let unread = self.rest.min(self.input.len());
             to.extend_from_slice(&self.input[..unread]);
             self.input.advance(unread);
             self.rest -= unread;
+
             let Some(size) = size(&self.input) else { return Ok(()) };
             let Some(head) = self.input.get(..size.min(HEAD_BYTES)) else { return Ok(()) };
             each(head, to)?;
-            self.rest = size - head.len();
-            self.input.advance(size - self.rest);
+            let head_bytes = head.len();
+            self.rest = size - head_bytes;
+            self.input.advance(head_bytes);
         }
     }
 
@@ -137,7 +140,10 @@ impl Wire {
 
         match stream.poll_write(context, &self.output) {
             Poll::Pending => return false,
-            Poll::Ready(Ok(0) | Err(_)) => (self.output, self.is_closed) = (BytesMut::new(), true),
+            Poll::Ready(Ok(0) | Err(_)) => {
+                self.output = BytesMut::new();
+                self.is_closed = true;
+            }
             Poll::Ready(Ok(written)) => self.output.advance(written),
         }
 

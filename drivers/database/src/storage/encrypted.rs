@@ -69,10 +69,11 @@ async fn mount(image: &Path, at: &Path, key: &VolumeKey, owner: u32) -> io::Resu
     let options = format!("loop,noinit_itable,errors=remount-ro,data_err=abort,{MOUNT_OPTIONS}");
     let image = text(image)?;
     let data = root.join("data");
-    [at, root.as_path()].into_iter().try_for_each(make_dir)?;
+    make_dir(at)?;
+    make_dir(&root)?;
     tool("flock", &[image, "mount", "-t", "ext4", "-o", &options, image, text(&root)?]).await?;
 
-    let bound = async {
+    let bind = async {
         if !data.exists() {
             fs::create_dir(&data)?;
         }
@@ -82,7 +83,7 @@ async fn mount(image: &Path, at: &Path, key: &VolumeKey, owner: u32) -> io::Resu
         tool("flock", &[image, "mount", "--bind", text(&data)?, text(at)?]).await
     };
 
-    let bound = bound.await;
+    let bound = bind.await;
     unmount(&root).await?;
     bound.map(drop)
 }
@@ -157,12 +158,11 @@ pub(crate) fn has_room_to_convert(image: &Path, at: &Path) -> io::Result<()> {
     let inner = rustix::fs::statvfs(at)?;
     let outer = rustix::fs::statvfs(image)?;
     let needed = (inner.f_blocks - inner.f_bfree) * inner.f_frsize + SPARE_BYTES;
-    match outer.f_bavail * outer.f_frsize >= needed || unfinished(image).exists() {
-        true => Ok(()),
-        false => {
-            Err(io::Error::other(format!("its server needs {} GiB of free space", needed.div_ceil(1 << 30))))
-        }
+    let available = outer.f_bavail * outer.f_frsize;
+    if available >= needed || unfinished(image).exists() {
+        return Ok(());
     }
+    Err(io::Error::other(format!("its server needs {} GiB of free space", needed.div_ceil(1 << 30))))
 }
 
 /// Replaces a mounted, unencrypted disk that nobody uses with an encrypted copy, which is not mounted afterwards.

@@ -37,7 +37,11 @@ impl Requests {
             let text = fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)));
             let fields: Vec<u64> =
                 text.ok()?.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-            Some(Self { completed: fields.first()? + fields.get(4)?, in_flight: *fields.get(8)? })
+            // The order of the fields is given in the kernel's `Documentation/block/stat.rst`.
+            let reads = *fields.first()?;
+            let writes = *fields.get(4)?;
+            let in_flight = *fields.get(8)?;
+            Some(Self { completed: reads + writes, in_flight })
         };
         read().unwrap_or_default()
     }

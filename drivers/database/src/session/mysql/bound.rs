@@ -25,8 +25,16 @@ const RESTRICTED_USERS: &[u8] =
 const NO_RESTRICTED_USERS: [ErrorCode; 2] = [ErrorCode(1305), ErrorCode(1370)];
 const DENY_LOGIN: &[u8] = b"SIGNAL SQLSTATE '28000' SET MYSQL_ERRNO = 1045, MESSAGE_TEXT = 'Access denied'";
 
+/// Matches a query that is only a `USE`. The first group is a name in backticks, and the second a bare name.
 static PLAIN_USE: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"^\s*use(?:\s*`([^`]+)`|\s+([^\s;`]+))[\s;]*$"));
+
+/// The name that a query selects, if the query is only a `USE`.
+fn parse_use(query: &[u8]) -> Option<&[u8]> {
+    let captures = PLAIN_USE.captures(query)?;
+    let name = captures.get(1).or(captures.get(2))?;
+    Some(name.as_bytes())
+}
 
 fn is_system(name: &str) -> bool {
     SYSTEM_SCHEMAS.iter().any(|system| name.eq_ignore_ascii_case(system))
@@ -111,23 +119,24 @@ impl Bound {
         if matches!(*command, QUERY | PREPARE) {
             self.gate.observe(body);
         }
+
+        // Turn a new login into a session reset, which is what PHP uses it for on a persistent connection.
+        if *command == CHANGE_USER {
+            if self.admits_change(body) {
+                *command = RESET_SESSION;
+                *body = Vec::new();
+            } else {
+                *command = QUERY;
+                *body = DENY_LOGIN.into();
+            }
+            return;
+        }
+
         let selected = match *command {
             USE => Some(&body[..]),
-            QUERY => PLAIN_USE
-                .captures(body)
-                .and_then(|found| found.get(1).or(found.get(2)))
-                .map(|name| name.as_bytes()),
-            // Turn a new login into a session reset, which is what PHP uses it for on a persistent connection.
-            CHANGE_USER => {
-                (*command, *body) = match self.admits_change(body) {
-                    true => (RESET_SESSION, Vec::new()),
-                    false => (QUERY, DENY_LOGIN.into()),
-                };
-                None
-            }
+            QUERY => parse_use(body),
             _ => None,
         };
-
         let name = selected.and_then(|name| self.foreign_name(&String::from_utf8_lossy(name)));
         if name.is_some() && self.gate.decide(&LoginAttempt { login: None, name }) == Some(true) {
             *command = USE;
@@ -136,19 +145,22 @@ impl Bound {
     }
 
     fn admits_change(&mut self, request: &[u8]) -> bool {
-        let parse = || -> io::Result<LoginAttempt> {
-            let (user, rest) = zero_ended(request)?;
-            let (response, rest) = counted(rest)?;
-            let (name, _) = zero_ended(rest)?;
+        if !self.keeps_rights(request) {
+            return false;
+        }
+        let Ok(attempt) = self.parse_change(request) else { return false };
+        self.gate.decide(&attempt) == Some(true)
+    }
 
-            let login = Some(ClientLogin::from_response(&String::from_utf8_lossy(user), response));
-            let login = login.filter(|login| *login != self.offered);
-            Ok(LoginAttempt {
-                login: login.and_then(|login| self.gate.foreign_login(login)),
-                name: self.foreign_name(&String::from_utf8_lossy(name)),
-            })
-        };
-        self.keeps_rights(request) && parse().is_ok_and(|attempt| self.gate.decide(&attempt) == Some(true))
+    /// Parses a `COM_CHANGE_USER` into what the gate has yet to admit.
+    fn parse_change(&self, request: &[u8]) -> io::Result<LoginAttempt> {
+        let (user, rest) = zero_ended(request)?;
+        let (response, rest) = counted(rest)?;
+        let (name, _) = zero_ended(rest)?;
+
+        let login = ClientLogin::from_response(&String::from_utf8_lossy(user), response);
+        let login = if login == self.offered { None } else { self.gate.foreign_login(login) };
+        Ok(LoginAttempt { login, name: self.foreign_name(&String::from_utf8_lossy(name)) })
     }
 
     /// Whether the user of a new login has the rights of this session, whose account cannot change.

@@ -53,6 +53,10 @@ const WITHHELD: u64 = TLS | WITHOUT_END_PACKETS | PROGRESS | MANY_COMMANDS | CAC
 /// constant has those in the client's response.
 const IN_GREETING: [usize; 8] = [13, 14, 18, 19, 27, 28, 29, 30];
 const IN_ANSWER: [usize; 8] = [0, 1, 2, 3, 28, 29, 30, 31];
+/// Offsets of the two parts of the challenge in the server's greeting, counted from the connection id. They have 8
+/// and 12 bytes.
+const CHALLENGE_HEAD_AT: usize = 4;
+const CHALLENGE_TAIL_AT: usize = 31;
 
 fn capabilities(bytes: &[u8], places: [usize; 8]) -> u64 {
     u64::from_le_bytes(places.map(|at| bytes[at]))
@@ -60,7 +64,9 @@ fn capabilities(bytes: &[u8], places: [usize; 8]) -> u64 {
 
 fn set_capabilities(bytes: &mut [u8], places: [usize; 8], on: u64, off: u64) {
     let new = capabilities(bytes, places) & !off | on;
-    places.into_iter().zip(new.to_le_bytes()).for_each(|(at, byte)| bytes[at] = byte);
+    for (at, byte) in places.into_iter().zip(new.to_le_bytes()) {
+        bytes[at] = byte;
+    }
 }
 
 struct Greeting {
@@ -76,8 +82,11 @@ impl Greeting {
             return Err(refused(packet));
         }
         let (_version, rest) = zero_ended(&packet[5..])?;
-        let challenge = [&bytes_at::<8>(rest, 4)?[..], &bytes_at::<12>(rest, 31)?].concat();
-        Ok(Self { at: packet.len() - rest.len(), id: u32::from_le_bytes(bytes_at(rest, 0)?), challenge })
+        let challenge_head: [u8; 8] = bytes_at(rest, CHALLENGE_HEAD_AT)?;
+        let challenge_tail: [u8; 12] = bytes_at(rest, CHALLENGE_TAIL_AT)?;
+        let challenge = [&challenge_head[..], &challenge_tail[..]].concat();
+        let id = u32::from_le_bytes(bytes_at(rest, 0)?);
+        Ok(Self { at: packet.len() - rest.len(), id, challenge })
     }
 }
 
@@ -120,23 +129,24 @@ pub(super) struct Login {
 pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Result<Session> {
     let Ends { client, engine, .. } = ends;
     let mut packet = next(engine).await?;
-    let greeting = Greeting::parse(&packet).inspect_err(|_| client.output.put_slice(&packet))?;
+    let greeting = match Greeting::parse(&packet) {
+        Ok(greeting) => greeting,
+        Err(error) => {
+            // Forward the packet, which may be the engine's reason for refusing the connection.
+            client.output.put_slice(&packet);
+            return Err(error);
+        }
+    };
+
     // Give the client our own connection id, because after a move the engine's id would name another session.
     // Our ids are far above the engine's.
     let id = rand::random_range(1_u32 << 30..1 << 31);
     let certificate = route.certificate();
     let alias = route.alias(id.into());
-    packet[greeting.at..][..4].copy_from_slice(&id.to_le_bytes());
-    set_capabilities(
-        &mut packet[greeting.at..],
-        IN_GREETING,
-        if certificate.is_some() { TLS } else { 0 },
-        WITHHELD,
-    );
     let gate = Gate::of(route);
     let challenge = if gate.is_some() { &CHALLENGE[..] } else { &greeting.challenge };
-    packet[greeting.at + 4..][..8].copy_from_slice(&challenge[..8]);
-    packet[greeting.at + 31..][..12].copy_from_slice(&challenge[8..]);
+    let offered_tls = if certificate.is_some() { TLS } else { 0 };
+    rewrite_greeting(&mut packet[greeting.at..], id, offered_tls, challenge);
     client.output.put_slice(&packet);
 
     let mut packet = next(client).await?;
@@ -151,17 +161,20 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
         put(&mut client.output, packet[3].wrapping_add(1), &[&error]);
         return Err(io::ErrorKind::PermissionDenied.into());
     }
+
     let hello = Hello::parse(&packet)?;
     let mut proof = hello.proof.to_vec();
+    // The fourth byte of a packet is its sequence number.
     let mut number = packet[3].wrapping_add(1);
     if hello.method != METHOD {
+        // Ask the client to switch to our method of authentication.
         put(&mut client.output, number, &[&[END], METHOD, b"\0", challenge, b"\0"]);
         proof = next(client).await?[4..].to_vec();
         number = number.wrapping_add(2);
     }
 
     let user = String::from_utf8_lossy(hello.user).into_owned();
-    let digest = route.verifiers(&user).iter().find_map(|verifier| check(verifier, challenge, &proof));
+    let digest = route.verifiers(&user).iter().find_map(|verifier| verify_proof(verifier, challenge, &proof));
     let offer = Offer { hello, user, proof, digest };
     let Opened { login, bound, id, outcome } = match offer.open(ends, route, &greeting, gate).await? {
         Ok(opened) => opened,
@@ -171,8 +184,10 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
             return Err(io::ErrorKind::PermissionDenied.into());
         }
     };
+
     alias.point_to(id.into());
     put(&mut ends.client.output, number, &[&outcome[4..]]);
+
     // Some clients use compression even though the greeting does not offer it. Their traffic passes unparsed,
     // so their sessions cannot move to another member.
     if capabilities(&login.head, IN_ANSWER) & COMPRESSION != 0 {
@@ -180,6 +195,14 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
         ends.engine.pass_unread();
     }
     if outcome[4] == OK { Ok(Session::new(login, alias, bound, route)) } else { Err(refused(&outcome)) }
+}
+
+/// Turns the engine's greeting into the proxy's. `fields` begins at the connection id.
+fn rewrite_greeting(fields: &mut [u8], id: u32, added_capabilities: u64, challenge: &[u8]) {
+    fields[..4].copy_from_slice(&id.to_le_bytes());
+    set_capabilities(fields, IN_GREETING, added_capabilities, WITHHELD);
+    fields[CHALLENGE_HEAD_AT..][..8].copy_from_slice(&challenge[..8]);
+    fields[CHALLENGE_TAIL_AT..][..12].copy_from_slice(&challenge[8..]);
 }
 
 /// What a client has sent to log in.
@@ -291,7 +314,7 @@ async fn next(wire: &mut Wire) -> io::Result<BytesMut> {
 }
 
 /// Returns the password's digest if the client's proof matches the verifier.
-fn check(verifier: &str, challenge: &[u8], proof: &[u8]) -> Option<Vec<u8>> {
+fn verify_proof(verifier: &str, challenge: &[u8], proof: &[u8]) -> Option<Vec<u8>> {
     let twice = HEXUPPER.decode(verifier.strip_prefix('*')?.as_bytes()).ok()?;
     let digest = xor(proof, &Sha1::digest([challenge, &twice].concat()));
     (Sha1::digest(&digest)[..] == twice).then_some(digest)
@@ -363,7 +386,7 @@ mod tests {
             let verifier = format!("*{}", HEXUPPER.encode(&Sha1::digest(Sha1::digest("password"))));
             let challenge = Greeting::parse(&bytes).map(|it| it.challenge).unwrap_or_default();
             let proof = Hello::parse(&bytes).map_or(&bytes[..], |it| it.proof);
-            prop_assert_eq!(check(&verifier, &challenge, proof), None);
+            prop_assert_eq!(verify_proof(&verifier, &challenge, proof), None);
         }
     }
 }

@@ -76,7 +76,10 @@ impl Replies {
     }
 
     pub(super) fn see(&mut self, packet: &[u8]) -> io::Result<Seen> {
-        if std::mem::replace(&mut self.is_continued, length(packet) == FULL) {
+        // A payload that fills a packet continues in the next one.
+        let is_continuation = self.is_continued;
+        self.is_continued = length(packet) == FULL;
+        if is_continuation {
             return Ok(Seen::Other);
         }
 
@@ -85,16 +88,20 @@ impl Replies {
 
         // Check the length too, because a huge row can begin with the same byte as an end packet.
         let is_end = first == END && payload.len() < 9;
-        match self.expected.pop_front() {
-            _ if first == ERROR => return Ok(Seen::Error),
+        let expected = self.expected.pop_front();
+        if first == ERROR {
+            return Ok(Seen::Error);
+        }
+
+        match expected {
             None | Some(Reply::Text) => {}
-            Some(Reply::Prepared(text)) => return self.prepared(payload, text),
+            Some(Reply::Prepared(text)) => return self.see_prepared(payload, text),
             Some(Reply::Result | Reply::Cursor) if first == OK => {
-                let (_affected_rows, rest) = number(&payload[1..])?;
-                let (_last_insert_id, status) = number(rest)?;
-                self.ended(status)?
+                let (_affected_rows, rest) = split_number(&payload[1..])?;
+                let (_last_insert_id, status) = split_number(rest)?;
+                self.end_result(status)?
             }
-            Some(Reply::Result | Reply::Rows) if is_end => self.ended(&bytes_at::<2>(payload, 3)?)?,
+            Some(Reply::Result | Reply::Rows) if is_end => self.end_result(&bytes_at::<2>(payload, 3)?)?,
             Some(Reply::Cursor) => self.expected.push_front(Reply::Columns { may_be_cursor: true }),
             Some(Reply::Result) => {
                 self.awaits_file = first == WANTS_FILE;
@@ -122,25 +129,34 @@ impl Replies {
         Ok(Seen::Other)
     }
 
-    fn ended(&mut self, status: &[u8]) -> io::Result<()> {
+    fn end_result(&mut self, status: &[u8]) -> io::Result<()> {
         self.status = u16::from_le_bytes(bytes_at(status, 0)?);
-        self.awaits_transaction &= self.status & IN_TRANSACTION == 0;
+        if self.status & IN_TRANSACTION != 0 {
+            self.awaits_transaction = false;
+        }
         if self.status & MORE_RESULTS != 0 {
             self.expected.push_front(Reply::Result);
         }
         Ok(())
     }
 
-    fn prepared(&mut self, payload: &[u8], text: Text) -> io::Result<Seen> {
-        let counts = [bytes_at(payload, 5)?, bytes_at(payload, 7)?].map(u16::from_le_bytes);
-        counts.iter().filter(|count| **count > 0).for_each(|_| self.expected.push_front(Reply::Definitions));
+    fn see_prepared(&mut self, payload: &[u8], text: Text) -> io::Result<Seen> {
+        let columns = u16::from_le_bytes(bytes_at(payload, 5)?);
+        let parameters = u16::from_le_bytes(bytes_at(payload, 7)?);
+        // A list of definitions follows for each of the two, unless it would be empty.
+        for count in [columns, parameters] {
+            if count > 0 {
+                self.expected.push_front(Reply::Definitions);
+            }
+        }
+
         let id = u32::from_le_bytes(bytes_at(payload, 1)?);
-        Ok(Seen::Prepared(Prepared { id, parameters: counts[1].into(), text }))
+        Ok(Seen::Prepared(Prepared { id, parameters: parameters.into(), text }))
     }
 }
 
 /// Splits off a number of variable length.
-fn number(bytes: &[u8]) -> io::Result<(usize, &[u8])> {
+fn split_number(bytes: &[u8]) -> io::Result<(usize, &[u8])> {
     let (width, rest) = match bytes.split_first().ok_or_else(malformed)? {
         (&WANTS_FILE, rest) => return Ok((0, rest)),
         (0xfc, rest) => (2, rest),
@@ -155,7 +171,7 @@ fn number(bytes: &[u8]) -> io::Result<(usize, &[u8])> {
 
 /// Splits off a length-prefixed string. NULL is returned as empty.
 pub(super) fn counted(bytes: &[u8]) -> io::Result<(&[u8], &[u8])> {
-    let (length, rest) = number(bytes)?;
+    let (length, rest) = split_number(bytes)?;
     rest.split_at_checked(length).ok_or_else(malformed)
 }
 

@@ -85,10 +85,11 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
         let attempt =
             LoginAttempt { login: unverified, name: bound::foreign_name(gate, &offered_user, &name) };
         if !bound::admits(ends, gate, &attempt, &name).await? {
-            return Err(match gate.accepts(&LoginAttempt { name: None, ..attempt }) {
-                true => refuse(ends, b"3D000", &format!("database \"{name}\" does not exist")),
-                false => refuse_login(ends, route, &offered_user),
-            });
+            let has_login = gate.accepts(&LoginAttempt { name: None, ..attempt });
+            if has_login {
+                return Err(refuse(ends, b"3D000", &format!("database \"{name}\" does not exist")));
+            }
+            return Err(refuse_login(ends, route, &offered_user));
         }
 
         if is_bound_user && let Some(role) = bound::restricted_role(ends, gate, &offered_user).await? {
@@ -182,7 +183,8 @@ async fn greet(ends: &mut Ends, route: &Route) -> io::Result<(Parameters, Option
                 return ends.engine.next(size, 0).await.and(Err(malformed()));
             }
             version if version >> 16 == 3 => {
-                return Ok((parameters(version, &message[8..], &mut ends.client.output)?, certificate));
+                let parameters = parse_parameters(version, &message[8..], &mut ends.client.output)?;
+                return Ok((parameters, certificate));
             }
             _ => return Err(malformed()),
         }
@@ -191,12 +193,17 @@ async fn greet(ends: &mut Ends, route: &Route) -> io::Result<(Parameters, Option
 
 /// Parses the startup parameters. A client that requests a later protocol version is told that we speak 3.0,
 /// without extensions.
-fn parameters(version: u32, mut rest: &[u8], to_client: &mut BytesMut) -> io::Result<Parameters> {
+fn parse_parameters(version: u32, mut rest: &[u8], to_client: &mut BytesMut) -> io::Result<Parameters> {
     let mut parameters = Parameters::new();
     let mut extensions = Vec::new();
-    while let (name @ [_, ..], after) = zero_ended(rest)? {
-        let value;
-        (value, rest) = zero_ended(after)?;
+    loop {
+        let (name, after_name) = zero_ended(rest)?;
+        if name.is_empty() {
+            break;
+        }
+        let (value, after_value) = zero_ended(after_name)?;
+        rest = after_value;
+
         if name.starts_with(b"_pq_.") {
             extensions.push([name, b"\0"].concat());
         } else {
@@ -239,13 +246,13 @@ fn text(bytes: &[u8]) -> io::Result<&str> {
 }
 
 impl Login {
-    /// Logs in to the engine, and returns the key that cancels statements. `said` receives the messages for a
+    /// Logs in to the engine, and returns the key that cancels statements. `replies` receives the messages for a
     /// new client: the engine's greeting, or its refusal.
     pub(super) async fn at_engine(
         &self,
         ends: &mut Ends,
         route: &Route,
-        said: &mut BytesMut,
+        replies: &mut BytesMut,
     ) -> io::Result<u64> {
         let mut first_refusal = None;
         for role in &self.roles {
@@ -254,14 +261,14 @@ impl Login {
             }
             let answer = self.offer_key(&mut ends.engine, role).await?;
             if answer[0] == b'R' {
-                said.extend_from_slice(&answer);
-                return greeting(&mut ends.engine, said).await;
+                replies.extend_from_slice(&answer);
+                return read_greeting(&mut ends.engine, replies).await;
             }
             first_refusal.get_or_insert(answer);
         }
 
         let refusal = first_refusal.expect("a login has a role");
-        said.extend_from_slice(&refusal);
+        replies.extend_from_slice(&refusal);
         Err(refused(&refusal))
     }
 
@@ -271,7 +278,7 @@ impl Login {
         role: String,
         ends: &mut Ends,
         route: &Route,
-        said: &mut BytesMut,
+        replies: &mut BytesMut,
     ) -> io::Result<u64> {
         put(&mut ends.engine.output, b'X', &[]);
         ends.engine.send().await?;
@@ -279,7 +286,7 @@ impl Login {
         self.roles = vec![role];
         ends.kind = ConnectionKind::Restricted;
         ends.connect(route).await;
-        self.at_engine(ends, route, said).await
+        self.at_engine(ends, route, replies).await
     }
 
     /// Authenticates to the engine, and returns the message that accepts or rejects the login.
@@ -288,6 +295,7 @@ impl Login {
         startup.extend(
             self.parameters.iter().flat_map(|(name, value)| [name, &b"\0"[..], value, b"\0"].concat()),
         );
+        // The length includes itself, the version and the final NUL.
         engine.output.put_u32(startup.len() as u32 + 9);
         engine.output.put_u32(VERSION_3_0);
         engine.output.put_slice(&startup);
@@ -320,11 +328,12 @@ impl Login {
     }
 }
 
-async fn greeting(engine: &mut Wire, said: &mut BytesMut) -> io::Result<u64> {
+/// Adds the engine's messages up to `ReadyForQuery` to `replies`, and returns the key that cancels statements.
+async fn read_greeting(engine: &mut Wire, replies: &mut BytesMut) -> io::Result<u64> {
     let mut key = 0;
     loop {
-        let message = engine.next(Session::size, LOGIN_BYTES.saturating_sub(said.len())).await?;
-        said.extend_from_slice(&message);
+        let message = engine.next(Session::size, LOGIN_BYTES.saturating_sub(replies.len())).await?;
+        replies.extend_from_slice(&message);
         match message[0] {
             b'K' => key = u64::from_be_bytes(bytes_at(&message, 5)?),
             b'E' => return Err(refused(&message)),

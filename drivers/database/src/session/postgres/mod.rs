@@ -32,7 +32,7 @@ const OWN_SETTING: &str = concat!(
 /// Matches a setting that lasts only for its transaction.
 const LOCAL_SETTING: &str = r"set_config\s*\([^(),]*,[^(),]*,\s*true\s*\)";
 
-fn sets_own(text: &[u8]) -> bool {
+fn sets_custom_setting(text: &[u8]) -> bool {
     static PATTERNS: LazyLock<[Regex; 2]> = LazyLock::new(|| [OWN_SETTING, LOCAL_SETTING].map(pattern));
     let [own, local] = &*PATTERNS;
     own.is_match(text) && own.is_match(&local.replace_all(text, b""))
@@ -82,15 +82,21 @@ impl Traffic {
         let body = &message[5..];
 
         match kind {
-            b'Q' | b'S' | b'F' => (self.open, self.lacks_sync) = (self.open + 1, false),
+            // The engine answers `Query`, `Sync` and `FunctionCall` with `ReadyForQuery`.
+            b'Q' | b'S' | b'F' => {
+                self.open += 1;
+                self.lacks_sync = false;
+            }
+            // `Parse`, `Bind`, `Execute`, `Describe` and `Close` need a `Sync` after them.
             b'P' | b'B' | b'E' | b'D' | b'C' => self.lacks_sync = true,
             _ => {}
         }
 
         if matches!(kind, b'Q' | b'P') && !self.is_pinned {
-            self.is_pinned = message.len() >= HEAD_BYTES || sets_own(body);
+            self.is_pinned = message.len() >= HEAD_BYTES || sets_custom_setting(body);
         }
 
+        // A `Parse` without a name replaces the unnamed statement. A `Query`, or a `Close` of it, removes it.
         match (kind, body) {
             (b'P', [0, ..]) => message.clone_into(&mut self.unnamed),
             (b'Q', _) | (b'C', b"S\0") => self.unnamed.clear(),
@@ -118,7 +124,9 @@ impl Traffic {
     }
 
     fn answer(&mut self, message: &[u8]) {
-        self.is_cancelled &= !matches!(message[0], b'E' | b'Z');
+        if matches!(message[0], b'E' | b'Z') {
+            self.is_cancelled = false;
+        }
         if let [b'Z', _, _, _, _, status] = message {
             self.open = self.open.saturating_sub(1);
             self.is_in_transaction = *status != b'I';
@@ -205,7 +213,7 @@ impl Protocol for Session {
                 }
                 b"sql" => execute(ends, text, &[]).await?,
                 _ => {
-                    put(&mut ends.engine.output, b'P', &[name, b"\0", text, b"\0", &type_ids(types)?]);
+                    put(&mut ends.engine.output, b'P', &[name, b"\0", text, b"\0", &encode_type_ids(types)?]);
                     sync(ends).await??
                 }
             };
@@ -213,19 +221,22 @@ impl Protocol for Session {
 
         // Ignore an error in preparing the unnamed statement, because it may have failed the first time too.
         ends.engine.output.extend_from_slice(&self.traffic.unnamed);
-        sync(ends).await.map(|_| self.saved = Vec::new())
+        let _ = sync(ends).await?;
+        self.saved = Vec::new();
+        Ok(())
     }
 }
 
 /// Encodes a textual list of type IDs as the end of a `Parse` message.
-fn type_ids(text: &[u8]) -> io::Result<Vec<u8>> {
+fn encode_type_ids(text: &[u8]) -> io::Result<Vec<u8>> {
     let ids: Result<Vec<u32>, _> = String::from_utf8_lossy(text).split_whitespace().map(str::parse).collect();
     let ids = ids.map_err(io::Error::other)?;
-    Ok((ids.len() as u16)
-        .to_be_bytes()
-        .into_iter()
-        .chain(ids.into_iter().flat_map(u32::to_be_bytes))
-        .collect())
+
+    let mut encoded = (ids.len() as u16).to_be_bytes().to_vec();
+    for id in ids {
+        encoded.put_u32(id);
+    }
+    Ok(encoded)
 }
 
 fn put(to: &mut BytesMut, kind: u8, parts: &[&[u8]]) {
@@ -243,6 +254,7 @@ async fn execute(ends: &mut Ends, statement: &[u8], values: &[&[u8]]) -> io::Res
         bound.put_slice(value);
     }
 
+    // Send `Parse`, `Bind`, `Execute` and `Close`. The zeros select the unnamed portal, text formats and all rows.
     let to = &mut ends.engine.output;
     put(to, b'P', &[OURS, statement, &[0; 3]]);
     put(to, b'B', &[b"\0", OURS, &[0; 2], &bound, &[0; 2]]);
@@ -263,7 +275,7 @@ async fn sync(ends: &mut Ends) -> io::Result<io::Result<Vec<Row>>> {
         room -= message.len();
 
         match message[0] {
-            b'D' => rows.push(row(&message)?),
+            b'D' => rows.push(parse_row(&message)?),
             b'E' => refusal = Some(refused(&message)),
             // Notifications are forwarded to the client.
             b'A' => ends.client.output.extend_from_slice(&message),
@@ -280,7 +292,9 @@ fn refused(message: &[u8]) -> io::Error {
     io::Error::other(format!("PostgreSQL answers with error {}", code.unwrap_or_default().escape_ascii()))
 }
 
-fn row(message: &[u8]) -> io::Result<Row> {
+/// Parses a `DataRow`. NULL, whose length is -1, is returned as empty.
+fn parse_row(message: &[u8]) -> io::Result<Row> {
+    // The values follow the message's kind, its length and the number of columns.
     let mut rest = message.get(7..).ok_or_else(malformed)?;
     let mut row = Vec::new();
     while !rest.is_empty() {
@@ -375,7 +389,7 @@ mod tests {
             "SELECT set_config('TimeZone', 'UTC', false), a.b",
         ];
 
-        own.iter().for_each(|text| assert!(sets_own(text.as_bytes()), "{text}"));
-        others.iter().for_each(|text| assert!(!sets_own(text.as_bytes()), "{text}"));
+        own.iter().for_each(|text| assert!(sets_custom_setting(text.as_bytes()), "{text}"));
+        others.iter().for_each(|text| assert!(!sets_custom_setting(text.as_bytes()), "{text}"));
     }
 }

@@ -137,20 +137,20 @@ impl Challenge {
 
         let proof = decode(proof)?;
         let signed = format!("{},{},{head}", self.client_first, self.text);
-        verifiers.iter().enumerate().find_map(|(place, verifier)| {
+        for (place, verifier) in verifiers.iter().enumerate() {
             let client_key = xor(&proof, sign(&verifier.stored_key, &signed).as_ref());
             let last_word = format!("v={}", BASE64.encode(sign(&verifier.server_key, &signed).as_ref()));
-            (Sha256::digest(&client_key)[..] == verifier.stored_key).then_some(Proven {
-                place,
-                client_key,
-                last_word: Some(last_word),
-            })
-        })
+            if Sha256::digest(&client_key)[..] == verifier.stored_key {
+                return Some(Proven { place, client_key, last_word: Some(last_word) });
+            }
+        }
+        None
     }
 }
 
 /// The client's last message, after `n,,FIRST` and the server's challenge.
 pub(super) fn prove(client_key: &[u8], first: &str, challenge: &str) -> Option<String> {
+    // `biws` is `n,,` in Base64: there is no channel binding.
     let head = format!("c=biws,r={}", attribute(challenge, "r=")?);
     let signature = sign(&Sha256::digest(client_key), &format!("{first},{challenge},{head}"));
     Some(format!("{head},p={}", BASE64.encode(&xor(client_key, signature.as_ref()))))

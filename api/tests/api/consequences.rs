@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// The consequences of one request, each as `effect: sentence`.
-async fn dry_run(city: &FakeCity, user: &str, request: &str, body: Value) -> Vec<String> {
+pub async fn dry_run(city: &FakeCity, user: &str, request: &str, body: Value) -> Vec<String> {
     let (method, path) = request.split_once(' ').expect("a method and a path");
     let requests = json!({ "requests": [{ "method": method, "path": path, "body": body }] });
     let result = city.post(user, "/v1/dry-run", requests).await.ok();
@@ -22,15 +22,15 @@ async fn dry_run(city: &FakeCity, user: &str, request: &str, body: Value) -> Vec
 }
 
 #[track_caller]
-fn assert_has(consequences: &[String], start: &str) {
+pub fn assert_has(consequences: &[String], start: &str) {
     assert!(consequences.iter().any(|line| line.starts_with(start)), "no `{start}` in {consequences:#?}");
 }
 
-async fn patch(city: &FakeCity, user: &str, path: &str, body: Value) {
+pub async fn patch(city: &FakeCity, user: &str, path: &str, body: Value) {
     city.by(user, Method::PATCH, path).json(body).send().await.ok();
 }
 
-async fn app_with_database(city: &FakeCity) {
+pub async fn app_with_database(city: &FakeCity) {
     report(city, Report::Engines([(Engine::Mysql, "10".into())].into()));
 
     let database = json!({ "name": "ledger", "engine": "mysql", "members": 1, "password": "a long s3cret of the database" });

@@ -24,6 +24,7 @@ mod cluster_storage;
 mod compute;
 mod concealment;
 mod consequences;
+mod consequences_of_settings;
 mod database_users;
 mod disks;
 mod dry_run;

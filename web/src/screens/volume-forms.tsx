@@ -137,7 +137,6 @@ export const encrypting = (place: Place, item: Volume | Database) =>
   action(t("Encrypt"), () => ({
     title: `${t("Encrypt")}: ${item.name}`,
     manual: "operating/encryption",
-    warning: () => t("This cannot be undone."),
     confirm: () => item.name,
     command: () => on(`${place.noun} encrypt`, item),
     requests: () => call("PATCH", pathOf(place, item), { encrypt: true }),
@@ -146,7 +145,6 @@ export const encrypting = (place: Place, item: Volume | Database) =>
 const turnIntoShare = (volume: Volume) =>
   action(t("Turn into a share"), () => ({
     title: `${t("Turn into a share")}: ${volume.name}`,
-    warning: () => t("This cannot be undone."),
     confirm: () => volume.name,
     command: () => on("share create", volume, "--from-volume", volume.name),
     requests: () => change(volume, { share: true }),

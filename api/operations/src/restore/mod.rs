@@ -127,6 +127,11 @@ impl Request {
         RepositoryKey { target: self.target.clone(), project: Some(self.project) }
     }
 
+    /// The kind of the object, if it is restored as a copy.
+    pub fn copied_kind(&self) -> Option<SavedKind> {
+        matches!(self.purpose, Purpose::Copy(_)).then_some(self.object.kind)
+    }
+
     fn is_of_project(&self) -> bool {
         self.object.kind == SavedKind::Project
     }

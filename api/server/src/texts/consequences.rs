@@ -58,6 +58,13 @@ scp_model::catalogue! {
     would_lose_quorum(object) = "without {object}, the city has no quorum";
     would_empty_disk(object) = "{object} no longer offers its capacity, and its replicas move to other disks";
 
+    would_publish_image(object) = "every project of the city can then read all data in {object}";
+    would_share_image(object, project) = "{project} can then read all data in {object}";
+    would_reset(object) = "{object} restarts as after a power cut, and loses what it has not written to its disks";
+    would_shut_down_first(object) = "{object} shuts down first, and is powered off if that takes too long";
+    would_change_hardware_at_start(object) = "{object} gets its new hardware at its next start";
+    would_get_cd_drive_at_start(object) = "{object} gets a CD drive at its next start";
+    would_return_without(object, part) = "{object} returns without {part}";
     would_cut_power(object) = "{object} stops as in a power cut, and loses what it has not written to its disks";
     would_migrate(object) = "{object} moves to another server, and pauses for a moment";
     would_lose_tpm(object) = "{object} loses its TPM, and the keys in it";
@@ -66,6 +73,9 @@ scp_model::catalogue! {
     would_replace_contents(object) = "the contents of {object} are replaced for good";
     would_replace_and_keep(object, snapshot, time) = "the contents of {object} are replaced. The present ones stay in {snapshot} until {time}";
     would_accept_loss(object) = "the damaged or missing data of {object} is lost for good. Restoring a backup may lose less";
+    would_encrypt(object) = "{object} is encrypted, which cannot be undone";
+    would_become_share(object) = "{object} becomes a share, which cannot be undone";
+    would_close_share(object) = "only the applications that use {object} can then reach it. VMs that have mounted it lose their access";
     would_open_share(object) = "every VM and application in its network can then read and write all files of {object}";
 
     would_restart_members(object) = "the members of {object} restart one at a time";
@@ -78,6 +88,12 @@ scp_model::catalogue! {
     would_remove_database_user(object, user) = "programs that log in to {object} as {user} lose their access. The user's tables stay";
     would_end_writes_of_user(object, user) = "programs that log in to {object} as {user} lose their sessions, and can then only read";
     would_change_database_password(object, user) = "programs that log in to {object} with the present password of {user} lose their access";
+    would_finish_rotation(object, user) = "programs that log in to {object} with the former password of {user} lose their access";
+    would_cancel_rotation(object, user) = "programs that log in to {object} with the new password of {user} lose their access";
+    would_make_read_only(object, user) = "the sessions of {user} in {object} end, and the user can then only read";
+    would_lower_durability(object) = "{object} can then lose committed transactions when its primary's server fails";
+    would_admit_plain_text(object) = "{object} admits outside clients without TLS, whose data travels unencrypted";
+    would_require_tls(object) = "{object} refuses outside clients without TLS";
     would_import_dump(object) = "the dump can replace existing tables of {object}";
 
     would_release(object) = "{object} gets a new release";
@@ -87,6 +103,13 @@ scp_model::catalogue! {
     would_return_without_data(object) = "{object} returns without a database or share that was deleted for good";
     would_connect(object, data) = "{object} gets access to the existing data in {data}";
     would_end_cron_job(object, job) = "the job {job} of {object} no longer runs";
+    would_cancel_task(object, number) = "task {number} of {object} ends without finishing its work";
+    would_accept_login(object, name) = "the login with {name} then reaches the live data of {object}. A visitor's wrong password is listed too, so accept only the application's own";
+    would_forget_login(object, name) = "{object} can no longer log in to its database with {name}, unless its files state that login";
+    would_require_staff_login(object) = "{object} admits only staff who log in";
+    would_drop_staff_login(object) = "{object} admits visitors from its networks without a login";
+    would_admit_group(object, group) = "{object} admits the members of group {group}";
+    would_refuse_group(object, group) = "{object} no longer admits group {group}";
     would_become_public(object) = "{object} becomes open to every visitor";
 
     would_lose_address(object, address) = "{object} is no longer reachable at {address}";
@@ -99,6 +122,12 @@ scp_model::catalogue! {
     would_lose_port(object, port) = "{object} loses {port}, with its addresses and connections";
     would_admit(object, traffic, source) = "{object} admits {traffic} from {source}";
     would_lose_rule(object, traffic, source) = "{object} loses the rule that admits {traffic} from {source}";
+    would_pass_no_traffic(object) = "{object} passes no more traffic";
+    would_lose_firewall(object) = "{object} loses its firewall, and admits all traffic that reaches it";
+    would_gain_firewall(object) = "{object} admits only what its security groups allow";
+    would_stop_listening(object, port) = "{object} no longer listens at port {port}";
+    would_admit_clients(object, source) = "{object} admits clients from {source}";
+    would_refuse_clients(object, source) = "{object} no longer admits every client from {source}";
     would_lose_member(object, vm) = "{object} sends no more connections to {vm}";
     would_lose_all_members(object) = "{object} has no running VM left";
 
@@ -107,6 +136,10 @@ scp_model::catalogue! {
     would_keep_backups(object, target) = "the backups of {object} stay in target {target} until they expire";
     would_restore(name) = "a backup is restored as {name}";
     would_restore_older(object) = "older data takes the name of {object}, whose newer data can be restored from the trash";
+    would_leave_backups(object) = "the backups in {object} stay there, and no longer expire";
+    would_copy_without_addresses(name) = "the copy {name} gets none of the original's public addresses";
+    would_copy_without_jobs(name) = "the copy {name} gets no cron jobs";
+    would_copy_stopped() = "a copied VM stays stopped until you start it";
     would_test_restore(name) = "a backup of {name} is restored into a temporary copy, and tested";
     would_recover_city() = "the lost objects return to the data in their backups";
     would_upgrade_city() = "each server in turn installs updates, and restarts if needed. Services that cannot move are interrupted";

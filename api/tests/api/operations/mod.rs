@@ -2,6 +2,7 @@
 
 mod admission;
 mod backups;
+mod consequences;
 mod exports;
 mod faults;
 mod footprint;

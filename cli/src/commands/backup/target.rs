@@ -159,18 +159,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&finish(target, app).await?, show)
         }
         Command::Remove { name, yes, force } => {
-            let BackupTarget { url, deleting, removal_losses, .. } = client.get_backup_target(name).await?;
-            if *force {
-                for loss in removal_losses {
-                    app.out.talk(format!("warning: after the removal, {loss}"));
-                }
-                if deleting > 0 {
-                    app.out.talk(
-                        "warning: after the removal, backups that are still being deleted stay in the target",
-                    );
-                }
-            }
-
+            let BackupTarget { url, deleting, .. } = client.get_backup_target(name).await?;
             let question = format!("Stop all backups to {url}?");
             let query = BackupTargetRemoveQuery { force: *force, consistency: None };
             let remove = async |client: &Client| client.remove_backup_target(name, &query).await;

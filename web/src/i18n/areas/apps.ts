@@ -103,11 +103,6 @@ export const texts = {
   "Backup target": ["Destino de cópias", "Destino de copias", "Προορισμός αντιγράφων"],
   "Backup targets": ["Destinos de cópias", "Destinos de copias", "Προορισμοί αντιγράφων"],
   "Backups on the servers": ["Cópias nos servidores", "Copias en los servidores", "Αντίγραφα στους διακομιστές"],
-  "Backups that are still being deleted stay too.": [
-    "As cópias que ainda estão a ser eliminadas também ficam.",
-    "Las copias que aún se están eliminando también se quedan.",
-    "Μένουν και τα αντίγραφα των οποίων η διαγραφή εκκρεμεί.",
-  ],
   "Browse the files": ["Explorar os ficheiros", "Explorar los archivos", "Περιήγηση στα αρχεία"],
   "Browse, download and upload the application's files. The audit log records this access.": [
     "Explore, transfira e carregue os ficheiros da aplicação. Este acesso fica no registo de auditoria.",
@@ -167,12 +162,6 @@ export const texts = {
       "Ένας χρήστης ή ρόλος από το dump έχει μόνο τα δικαιώματά του. Κενό: τα δικαιώματα του χρήστη που δηλώνουν τα αρχεία της εφαρμογής, αλλιώς όλα (--db-user).",
     ],
   "Database user": ["Utilizador da base de dados", "Usuario de la base de datos", "Χρήστης της βάσης δεδομένων"],
-  "This login will reach the live data. A visitor's wrong password is listed too, so accept only the application's own.":
-    [
-      "Estas credenciais vão aceder aos dados reais. A palavra-passe errada de um visitante também aparece aqui, por isso aceite apenas as da própria aplicação.",
-      "Estas credenciales accederán a los datos reales. La contraseña errónea de un visitante también aparece aquí, así que acepte solo las de la propia aplicación.",
-      "Αυτά τα στοιχεία θα έχουν πρόσβαση στα πραγματικά δεδομένα. Εδώ εμφανίζεται και ο λάθος κωδικός ενός επισκέπτη, γι' αυτό αποδεχτείτε μόνο όσα ανήκουν στην εφαρμογή.",
-    ],
   "Unknown database logins": [
     "Credenciais de base de dados desconhecidas",
     "Credenciales de base de datos desconocidas",
@@ -239,11 +228,6 @@ export const texts = {
     "Precisa de um acordo que permita cópias e tem de disponibilizar espaço para elas.",
     "Necesita un convenio que permita copias y debe ofrecer espacio para ellas.",
     "Χρειάζεται συμφωνία που επιτρέπει αντίγραφα και πρέπει να διαθέτει χώρο γι' αυτά.",
-  ],
-  "It replaces a connected database of the same engine, whose data stays.": [
-    "Substitui uma base de dados ligada do mesmo motor, cujos dados se mantêm.",
-    "Sustituye a una base de datos conectada del mismo motor, cuyos datos se conservan.",
-    "Αντικαθιστά μια συνδεδεμένη βάση της ίδιας μηχανής, της οποίας τα δεδομένα παραμένουν.",
   ],
   "It returns without its database, which was deleted permanently.": [
     "Regressa sem a sua base de dados, que foi eliminada definitivamente.",

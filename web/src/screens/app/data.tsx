@@ -37,7 +37,6 @@ const bindCall = (app: App, database: NonNullable<Api["AppPush"]["databases"]>[n
 const bind = (app: App) =>
   action(t("Connect a database"), () => ({
     title: `${t("Connect a database")}: ${app.name}`,
-    intro: t("It replaces a connected database of the same engine, whose data stays."),
     fields: {
       name: choiceField(t("Database"), "/v1/databases", app, ({ id }) =>
         app.databases.every((it) => it.database.id !== id),

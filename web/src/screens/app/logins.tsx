@@ -12,10 +12,6 @@ import { changeApp } from "../app-forms";
 const accept = (app: App, { number, user, database }: Api["UnknownLogin"]) =>
   action(t("Accept the login"), () => ({
     title: `${t("Accept the login")}: ${[user, database].filter(Boolean).join(", ")}`,
-    warning: () =>
-      t(
-        "This login will reach the live data. A visitor's wrong password is listed too, so accept only the application's own.",
-      ),
     manual: "operating/database-logins",
     command: () => on("app login accept", app, String(number)),
     requests: () => changeApp(app, { accept_logins: [number] }),

@@ -26,7 +26,6 @@ import {
   unitField,
   type Values,
 } from "../../forms/model";
-import { paragraphs } from "../../forms/operation";
 import { t } from "../../i18n";
 import { localInput, timeZone } from "../../i18n/format";
 import { word } from "../../i18n/words";
@@ -285,14 +284,6 @@ function remove({ name, deleting, removal_losses: losses = [] }: Target) {
   const force = losses.length > 0 || !!deleting;
   return destructive(t("Remove"), () => ({
     title: `${t("Remove")}: ${name}`,
-    // The server's reasons to refuse, which `force` overrides.
-    warning: () =>
-      force && (
-        <>
-          {!!deleting && <p>{t("Backups that are still being deleted stay too.")}</p>}
-          {paragraphs(losses)}
-        </>
-      ),
     confirm: () => name,
     command: () => scpctl("remove", name, force && "--force"),
     requests: () => call("DELETE", url(pathOf(name), { force })),

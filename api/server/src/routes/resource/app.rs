@@ -371,7 +371,7 @@ fn ranges(field: &str, texts: &[String], invalid: &mut Invalid) -> BTreeSet<IpRa
     texts.iter().filter_map(|text| invalid.take(field, text.parse::<IpRange>())).collect()
 }
 
-pub(super) fn change_access(
+pub(crate) fn change_access(
     state: &State,
     site: &mut Site,
     change: Option<&v1::StaffOnly>,

@@ -2,11 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use scp_model::{Kind, ResourceId, ResourceKey, Subject, app::App, site::Site, unit::sandbox::Power};
+use scp_model::{
+    Kind, ResourceId, ResourceKey, Subject,
+    app::{App, logins::Logins, status::AppStatus},
+    site::Site,
+    unit::sandbox::Power,
+};
 use scp_state::State;
 
 use super::{
-    Effect, Object, Report,
+    Effect, Object, Report, access,
     lifecycle::Existence,
     tables::{SpecRow, rows, specs},
 };
@@ -34,6 +39,10 @@ pub(super) fn report(out: &mut Report<'_>) {
     }
 
     for row in rows(&before.apps.statuses, &after.apps.statuses) {
+        if let Some((old, new)) = row.both() {
+            report_tasks(out, *row.key, old, new);
+        }
+
         // A new release displaces the oldest one as a matter of routine.
         if let Some((old, new)) = row.both()
             && new.releases.keys().all(|number| old.releases.contains_key(number))
@@ -66,7 +75,7 @@ fn report_change(out: &mut Report<'_>, app: &Object, old: &App, new: &App) {
     match (old.power, new.power) {
         (Power::Running, Power::Stopped) => out.add(Effect::Interrupts, app, texts::would_stop(app)),
         (Power::Stopped, Power::Running) => out.add(Effect::Changes, app, texts::would_start(app)),
-        (Power::Running, Power::Running) if new.template.restarts != old.template.restarts => {
+        (Power::Running, Power::Running) if new.template != old.template && has_downtime(old) => {
             out.add(Effect::Interrupts, app, texts::would_restart(app));
         }
         (Power::Running, Power::Running) | (Power::Stopped, Power::Stopped) => {}
@@ -80,6 +89,34 @@ fn report_change(out: &mut Report<'_>, app: &Object, old: &App, new: &App) {
     }
     for job in old.cron.keys().filter(|job| !new.cron.contains_key(*job)) {
         out.add(Effect::Interrupts, app, texts::would_end_cron_job(app, job));
+    }
+
+    for name in added_logins(&old.logins, &new.logins) {
+        out.add(Effect::LeavesOpen, app, texts::would_accept_login(app, name));
+    }
+    for name in added_logins(&new.logins, &old.logins) {
+        out.add(Effect::Interrupts, app, texts::would_forget_login(app, name));
+    }
+}
+
+/// Whether a new release interrupts the application. Without persistent files, new instances start before the old
+/// ones stop.
+pub(super) fn has_downtime(app: &App) -> bool {
+    app.power == Power::Running && app.template.persistence.is_some()
+}
+
+/// The users and database names that only `new` has.
+fn added_logins<'a>(old: &'a Logins, new: &'a Logins) -> impl Iterator<Item = &'a String> {
+    let users = new.logins.difference(&old.logins).map(|login| &login.user);
+    users.chain(new.names.difference(&old.names))
+}
+
+fn report_tasks(out: &mut Report<'_>, id: ResourceId, old: &AppStatus, new: &AppStatus) {
+    let app = out.resource(Kind::App, id);
+    for (number, task) in &old.tasks {
+        if !task.has_ended() && new.tasks.get(number).is_some_and(|task| task.has_ended()) {
+            out.add(Effect::Interrupts, &app, texts::would_cancel_task(&app, number));
+        }
     }
 }
 
@@ -122,7 +159,7 @@ fn report_site(out: &mut Report<'_>, key: ResourceKey) {
         out.add(Effect::Interrupts, &site, texts::would_lose_address(&site, route));
     }
 
-    if !old.access.is_public() && new.is_some_and(|new| new.access.is_public()) {
-        out.add(Effect::LeavesOpen, &site, texts::would_become_public(&site));
+    if let Some(new) = new {
+        access::report_rule(out, &site, &old.access, &new.access);
     }
 }

@@ -6,11 +6,14 @@ use scp_api_core::{
     authorize::{Action, Scope},
     view::project_reference,
 };
-use scp_model::{Digest, Subject, Timestamp, backup::target::RepositoryKey};
+use scp_model::{
+    Digest, Name, Subject, Timestamp,
+    backup::target::{BackupTarget, RepositoryKey},
+};
 use scp_state::State;
 
 use super::{Effect, Object, Report, lifecycle::Existence, tables::rows};
-use crate::texts;
+use crate::{texts, view::backup_targets};
 
 pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
     let (before, after) = (out.before, out.after);
@@ -27,6 +30,9 @@ pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
         {
             out.add(Effect::Interrupts, &target, texts::would_end_backups(&target));
         }
+        if let (Some(old), None) = (row.old, row.new) {
+            report_removal(out, &target, row.key, old);
+        }
         // A shorter retention deletes backups, although no repository has changed yet.
         repositories.extend(before.repositories_of(row.key));
     }
@@ -42,6 +48,18 @@ pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
         {
             report_kept(out, subject);
         }
+    }
+}
+
+fn report_removal(out: &mut Report<'_>, target: &Object, name: &Name, old: &BackupTarget) {
+    out.add(Effect::Keeps, target, texts::would_leave_backups(target));
+
+    let shown = backup_targets::target(out.before, name, old, out.call.names(), out.after.time);
+    for loss in &shown.removal_losses {
+        out.add(Effect::Replaces, target, texts::after_removal(loss));
+    }
+    if shown.deleting > 0 {
+        out.add(Effect::Keeps, target, texts::backups_still_being_deleted_stay());
     }
 }
 

@@ -1,13 +1,16 @@
 //! Databases that restart, fail over, grow or open, and their users.
 
 use scp_model::{
-    Kind, ResourceId, ResourceKey, Text, Unit, app::App, database::Database, resource::Of,
+    Kind, Name, ResourceId, ResourceKey, Text, Unit,
+    app::App,
+    database::{Database, settings, verifiers},
+    resource::Of,
     unit::sandbox::Power,
 };
 use scp_workflow::text::mib;
 
 use super::{
-    Effect, Report,
+    Effect, Object, Report, access,
     tables::{rows, specs},
 };
 use crate::texts;
@@ -19,11 +22,23 @@ pub(super) fn report(out: &mut Report<'_>) {
         let database = out.resource(Kind::Database, row.id);
 
         let size = |spec: &Database| (spec.resources.vcpus, spec.resources.memory_mib);
-        if new.restarts != old.restarts || size(new) != size(old) {
+        let is_encrypted = !old.encryption.is_on() && new.encryption.is_on();
+        let changes_at_restart = settings::all(new.engine).iter().any(|setting| {
+            setting.needs_restart && old.settings.get(setting.name) != new.settings.get(setting.name)
+        });
+        if new.restarts != old.restarts || size(new) != size(old) || is_encrypted || changes_at_restart {
             report_interruption(out, row.id, texts::would_restart_members(&database));
         }
         if new.resources.disk_mib > old.resources.disk_mib {
             out.add(Effect::Replaces, &database, texts::would_grow(&database, &mib(new.resources.disk_mib)));
+        }
+
+        if is_encrypted {
+            out.add(Effect::Replaces, &database, texts::would_encrypt(&database));
+        }
+        // The variants are ordered from the safest to the least safe.
+        if new.durability > old.durability && new.members > 1 {
+            out.add(Effect::LeavesOpen, &database, texts::would_lower_durability(&database));
         }
 
         match (&old.outside, &new.outside) {
@@ -33,7 +48,22 @@ pub(super) fn report(out: &mut Report<'_>) {
             (Some(_), None) => {
                 out.add(Effect::Interrupts, &database, texts::would_close_to_outside(&database))
             }
-            (None, None) | (Some(_), Some(_)) => {}
+            (Some(old), Some(new)) => {
+                access::report_sources(out, &database, Some(&old.from), Some(&new.from));
+                if old.requires_tls && !new.requires_tls {
+                    out.add(Effect::LeavesOpen, &database, texts::would_admit_plain_text(&database));
+                }
+                if !old.requires_tls && new.requires_tls {
+                    out.add(Effect::Interrupts, &database, texts::would_require_tls(&database));
+                }
+            }
+            (None, None) => {}
+        }
+
+        for user in new.read_only_users.difference(&old.read_only_users) {
+            if old.users.contains_key(user) {
+                out.add(Effect::Interrupts, &database, texts::would_make_read_only(&database, user));
+            }
         }
 
         for (user, verifier) in &old.users {
@@ -41,14 +71,11 @@ pub(super) fn report(out: &mut Report<'_>) {
                 None => {
                     out.add(Effect::Interrupts, &database, texts::would_remove_database_user(&database, user))
                 }
-                Some(other) if other != verifier => {
-                    out.add(
-                        Effect::Interrupts,
-                        &database,
-                        texts::would_change_database_password(&database, user),
-                    );
+                Some(other) => {
+                    if let Some(text) = lost_password(&database, user, verifier, other) {
+                        out.add(Effect::Interrupts, &database, text);
+                    }
                 }
-                Some(_) => {}
             }
 
             if new.read_only_users.contains(user) && !old.read_only_users.contains(user) {
@@ -64,6 +91,17 @@ pub(super) fn report(out: &mut Report<'_>) {
             let database = out.resource(Kind::Database, *row.key);
             report_interruption(out, *row.key, texts::would_switch_primary(&database));
         }
+    }
+}
+
+/// Which of a user's passwords stops working. The start of a rotation only adds one.
+fn lost_password(database: &Object, user: &Name, old: &str, new: &str) -> Option<Text> {
+    let stays: Vec<bool> = verifiers(old).map(|old| verifiers(new).any(|new| new == old)).collect();
+    match stays[..] {
+        [true] | [true, true] => None,
+        [true, false] => Some(texts::would_finish_rotation(database, user)),
+        [false, true] => Some(texts::would_cancel_rotation(database, user)),
+        _ => Some(texts::would_change_database_password(database, user)),
     }
 }
 

@@ -9,10 +9,12 @@
 //! - An object that the caller may not read is counted, and never named.
 //! - The steps of an operation do not run in a dry run. Its consequences are derived from its record.
 
+mod access;
 mod apps;
 mod backups;
 mod city;
 mod databases;
+mod images;
 mod lifecycle;
 mod networks;
 mod nodes;
@@ -40,6 +42,8 @@ const SENTENCES_MAX: usize = 100;
 
 /// What the change from `before` to `after` does, the gravest first. `call` provides only the caller and the cluster.
 pub(crate) fn between(call: &Call, before: &State, after: &State) -> Vec<v1::Consequence> {
+    let requested = after;
+
     // A running VM releases its disks and ports only once its server has stopped it.
     let before = before.with_deletions_finished();
     let after = after.with_deletions_finished();
@@ -50,7 +54,9 @@ pub(crate) fn between(call: &Call, before: &State, after: &State) -> Vec<v1::Con
     users::report(&mut out);
     city::report(&mut out);
     nodes::report(&mut out);
+    images::report(&mut out);
     vms::report(&mut out);
+    vms::report_shutdowns(&mut out, requested);
     volumes::report(&mut out);
     databases::report(&mut out);
     apps::report(&mut out);

@@ -10,7 +10,7 @@ use scp_model::{
     network::{
         node::Rule,
         rule::RuleDirection,
-        spec::{FloatingIp, Port, Router, SecurityGroup, Subnet},
+        spec::{FloatingIp, Network, Port, Router, SecurityGroup, Subnet},
         verdict::Payload,
     },
     resource::{Of, Spec},
@@ -25,7 +25,7 @@ use scp_state::{
     },
 };
 
-use super::{Effect, Report, tables::specs};
+use super::{Effect, Report, access, tables::specs};
 use crate::{routes::resource::port::rule_shown, texts};
 
 /// Stands for any host on the internet in a trace (RFC 5737).
@@ -58,6 +58,25 @@ pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
         {
             let vm = out.object(Subject::Vm(id));
             out.add(Effect::Interrupts, &vm, texts::would_lose_port(&vm, &out.resource(Kind::Port, row.id)));
+        }
+    }
+
+    for row in specs::<Port>(before, after) {
+        if let Some((old, new)) = row.old.zip(row.new) {
+            report_port(out, row.id, old, new);
+        }
+    }
+
+    for row in specs::<Network>(before, after) {
+        if row.old.zip(row.new).is_some_and(|(old, new)| !old.is_disabled && new.is_disabled) {
+            let network = out.resource(Kind::Network, row.id);
+            out.add(Effect::Interrupts, &network, texts::would_pass_no_traffic(&network));
+        }
+    }
+
+    for row in specs::<LoadBalancer>(before, after) {
+        if let Some((old, new)) = row.old.zip(row.new) {
+            report_front(out, row.id, old, new);
         }
     }
 
@@ -142,12 +161,8 @@ fn entrances(state: &State, floating: Option<&FloatingIp>) -> BTreeSet<(VmId, St
 
 /// Reports the ingress rules that a group gains or loses, for each VM and application that has the group.
 fn report_rules(out: &mut Report<'_>, id: ResourceId, old: &SecurityGroup, new: &SecurityGroup) {
-    let (before, after) = (out.before, out.after);
-    let admitted = |group: &SecurityGroup| -> BTreeSet<Rule> {
-        let rules = all_rules(id, group).into_iter().map(|(_, rule)| rule);
-        rules.filter(|rule| rule.direction == RuleDirection::Ingress).map(|rule| rule.effect()).collect()
-    };
-    let (old, new) = (admitted(old), admitted(new));
+    let after = out.after;
+    let (old, new) = (admitted(id, old), admitted(id, new));
 
     let users =
         after.users_of(ResourceKey { kind: Kind::SecurityGroup, id }).filter(|user| !user.is_trashed());
@@ -158,16 +173,63 @@ fn report_rules(out: &mut Report<'_>, id: ResourceId, old: &SecurityGroup, new: 
     });
 
     for subject in members {
-        let member = out.object(subject);
-        for rule in new.difference(&old).map(|rule| rule_shown(after, rule)) {
-            let text = texts::would_admit(&member, &rule.allow, &rule.from.unwrap_or_default());
-            out.add(Effect::LeavesOpen, &member, text);
-        }
-        for rule in old.difference(&new).map(|rule| rule_shown(before, rule)) {
-            let text = texts::would_lose_rule(&member, &rule.allow, &rule.from.unwrap_or_default());
-            out.add(Effect::Interrupts, &member, text);
-        }
+        report_admitted(out, subject, &old, &new);
     }
+}
+
+fn admitted(id: ResourceId, group: &SecurityGroup) -> BTreeSet<Rule> {
+    let rules = all_rules(id, group).into_iter().map(|(_, rule)| rule);
+    rules.filter(|rule| rule.direction == RuleDirection::Ingress).map(|rule| rule.effect()).collect()
+}
+
+fn report_admitted(out: &mut Report<'_>, subject: Subject, old: &BTreeSet<Rule>, new: &BTreeSet<Rule>) {
+    let (before, after) = (out.before, out.after);
+    let member = out.object(subject);
+    for rule in new.difference(old).map(|rule| rule_shown(after, rule)) {
+        let text = texts::would_admit(&member, &rule.allow, &rule.from.unwrap_or_default());
+        out.add(Effect::LeavesOpen, &member, text);
+    }
+    for rule in old.difference(new).map(|rule| rule_shown(before, rule)) {
+        let text = texts::would_lose_rule(&member, &rule.allow, &rule.from.unwrap_or_default());
+        out.add(Effect::Interrupts, &member, text);
+    }
+}
+
+/// Reports the settings of a port that stays with its VM.
+fn report_port(out: &mut Report<'_>, id: ResourceId, old: &Port, new: &Port) {
+    let Some(vm) = old.vm.filter(|vm| new.vm == Some(*vm)) else { return };
+    let port = out.resource(Kind::Port, id);
+    if !old.options.is_disabled && new.options.is_disabled {
+        out.add(Effect::Interrupts, &port, texts::would_pass_no_traffic(&port));
+    }
+
+    let rules = |state: &State, port: &Port| -> BTreeSet<Rule> {
+        let of_group = |id: &ResourceId| Some(admitted(*id, state.spec_of::<SecurityGroup>(*id)?));
+        port.groups.iter().filter_map(of_group).flatten().collect()
+    };
+    match (old.options.has_no_port_security, new.options.has_no_port_security) {
+        (false, true) => out.add(Effect::LeavesOpen, &port, texts::would_lose_firewall(&port)),
+        (true, false) => out.add(Effect::Interrupts, &port, texts::would_gain_firewall(&port)),
+        (false, false) if old.groups != new.groups => {
+            let (old, new) = (rules(out.before, old), rules(out.after, new));
+            report_admitted(out, Subject::Vm(vm), &old, &new);
+        }
+        (false, false) | (true, true) => {}
+    }
+}
+
+/// Reports a TCP load balancer's port and clients. The module `apps` reports the site of an HTTP load balancer.
+fn report_front(out: &mut Report<'_>, id: ResourceId, old: &LoadBalancer, new: &LoadBalancer) {
+    let balancer = out.resource(Kind::LoadBalancer, id);
+    let port_of = |spec: &LoadBalancer| match spec.front {
+        Front::Tcp(port) => port,
+        Front::Http(_) | Front::Private(_) | Front::Closed => spec.private_port(),
+    };
+
+    if let Some(port) = port_of(old).filter(|port| port_of(new) != Some(*port)) {
+        out.add(Effect::Interrupts, &balancer, texts::would_stop_listening(&balancer, &port));
+    }
+    access::report_sources(out, &balancer, old.sources.as_ref(), new.sources.as_ref());
 }
 
 /// Reports the members that the load balancers of these projects lose. A changed label or a stop is enough for that.

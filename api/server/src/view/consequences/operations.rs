@@ -3,18 +3,19 @@
 use scp_model::{
     Kind, ProjectId, Subject,
     app::App,
+    backup::target::SavedKind,
     command::{DatabaseStep, StepDatabase},
-    database::Database,
+    database::{Database, Engine},
     health::impact::Departure,
     operation::{OperationKind, OperationPhase, Work, Workflow},
     resource::Resource,
     texts as terms,
 };
-use scp_operations::workflow;
-use scp_workflow::Request;
+use scp_operations::{restore, workflow};
+use scp_workflow::{Request, push::AppPush};
 
-use super::{Effect, Report, databases, nodes, tables::rows};
-use crate::{texts, v1};
+use super::{Effect, Object, Report, access, apps, databases, nodes, tables::rows};
+use crate::{routes::resource::app::change_access, texts, v1};
 
 pub(super) fn report(out: &mut Report<'_>) {
     let (before, after) = (out.before, out.after);
@@ -59,6 +60,7 @@ fn report_start(out: &mut Report<'_>, work: &Workflow) {
             // The lock of a restore in place holds the object's id; that of a copy does not.
             let lock = work.lock.as_deref().unwrap_or_default();
             report_restore(out, work, |entry| lock.ends_with(&entry.trash_subject().id()));
+            report_copy(out, work);
         }
         OperationKind::DatabaseRestore => {
             report_restore(out, work, |entry| entry.key().kind == Kind::Database && entry.name == *name);
@@ -122,6 +124,22 @@ fn report_restore(out: &mut Report<'_>, work: &Workflow, is_original: impl Fn(&R
     }
 }
 
+/// Reports how a restored copy differs from its original.
+fn report_copy(out: &mut Report<'_>, work: &Workflow) {
+    let request = workflow::open::<restore::Request>(out.call.cluster(), work.project, &work.parameters);
+    let Some(kind) = request.ok().and_then(|request| request.copied_kind()) else { return };
+
+    if matches!(kind, SavedKind::App | SavedKind::Vm | SavedKind::Database | SavedKind::Project) {
+        out.add_general(Effect::Creates, texts::would_copy_without_addresses(&work.name));
+    }
+    if matches!(kind, SavedKind::App | SavedKind::Project) {
+        out.add_general(Effect::Creates, texts::would_copy_without_jobs(&work.name));
+    }
+    if matches!(kind, SavedKind::Vm | SavedKind::Project) {
+        out.add_general(Effect::Creates, texts::would_copy_stopped());
+    }
+}
+
 /// Looks up the application and its data by name, as the steps of the push will.
 fn report_push(out: &mut Report<'_>, work: &Workflow, project: ProjectId) {
     let before = out.before;
@@ -156,10 +174,53 @@ fn report_push(out: &mut Report<'_>, work: &Workflow, project: ProjectId) {
     let wanted = databases.map(|name| (Kind::Database, name)).chain(shares.map(|name| (Kind::Volume, name)));
 
     let spec = existing.and_then(|resource| before.spec_of::<App>(resource.id));
+    if let Some((resource, spec)) = existing.zip(spec) {
+        let app = out.resource(Kind::App, resource.id);
+        report_pushed_settings(out, &app, spec, &push.change);
+        report_replaced_databases(out, &app, spec, &push, project);
+    }
+
     for found in wanted.filter_map(|(kind, name)| before.find_resource(kind, Some(project), name)) {
         if !spec.is_some_and(|spec| spec.template.uses(found.key())) {
             let data = out.object(Subject::Resource(found.key()));
             out.add(Effect::LeavesOpen, &data, texts::would_connect(&title, &data));
+        }
+    }
+}
+
+fn report_pushed_settings(out: &mut Report<'_>, app: &Object, spec: &App, change: &v1::AppChange) {
+    if apps::has_downtime(spec) {
+        out.add(Effect::Interrupts, app, texts::would_restart(app));
+    }
+
+    // The push itself refuses an invalid rule.
+    let mut site = spec.site.clone();
+    change_access(out.before, &mut site, change.staff_only.as_ref(), &mut Default::default());
+    access::report_rule(out, app, &spec.site.access, &site.access);
+}
+
+/// An application has one database of each engine, so a push that binds another one unbinds the present one.
+fn report_replaced_databases(
+    out: &mut Report<'_>,
+    app: &Object,
+    spec: &App,
+    push: &AppPush,
+    project: ProjectId,
+) {
+    let before = out.before;
+    let stated = push.databases.iter().map(|database| (&database.name, database.engine.as_deref()));
+    let bound = push.change.bind.iter().map(|binding| (&binding.database, None));
+
+    for (name, engine) in stated.chain(bound) {
+        let found = before.find_resource(Kind::Database, Some(project), name).map(|resource| resource.id);
+        let existing = found.and_then(|id| before.spec_of::<Database>(id));
+        let engine = existing.map(|database| database.engine).or(engine.and_then(Engine::from_word));
+        let Some(binding) = engine.and_then(|engine| spec.template.databases.get(&engine)) else { continue };
+
+        if found != Some(binding.database) {
+            let database = out.resource(Kind::Database, binding.database);
+            out.add(Effect::Interrupts, app, texts::would_lose_access(app, &database));
+            out.add(Effect::Keeps, &database, texts::would_keep(&database));
         }
     }
 }

@@ -30,8 +30,19 @@ pub(super) fn report(out: &mut Report<'_>) {
             out.add(Effect::Keeps, &volume, texts::would_keep(&volume));
         }
 
-        if old.share.zip(new.share).is_some_and(|(old, new)| old.is_private && !new.is_private) {
+        if !old.is_encrypted && new.is_encrypted {
+            out.add(Effect::Replaces, &volume, texts::would_encrypt(&volume));
+        }
+        if old.share.is_none() && new.share.is_some() {
+            out.add(Effect::Replaces, &volume, texts::would_become_share(&volume));
+        }
+
+        let is_open = |spec: &Volume| spec.share.is_some_and(|share| !share.is_private);
+        if !is_open(old) && is_open(new) {
             out.add(Effect::LeavesOpen, &volume, texts::would_open_share(&volume));
+        }
+        if is_open(old) && !is_open(new) {
+            out.add(Effect::Interrupts, &volume, texts::would_close_share(&volume));
         }
     }
 

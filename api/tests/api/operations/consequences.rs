@@ -1,0 +1,83 @@
+//! Tests of the consequences that a dry run reports for operations and backups.
+
+use serde_json::{Value, json};
+
+use super::{
+    backups::back_up,
+    jobs::FakeJobs,
+    kinds::{DATABASE_PASSWORD, add_revertible_app, add_services},
+};
+use crate::{
+    apps::push,
+    city::FakeCity,
+    consequences::{assert_has, dry_run},
+    consequences_of_settings::check,
+};
+
+const RESTORE: &str = "POST /v1/backups/restore";
+
+async fn with_services() -> FakeCity {
+    add_services(FakeCity::new().await, &FakeJobs::new(1)).await
+}
+
+#[tokio::test]
+async fn a_rollback_with_data_replaces_the_data() {
+    let city = with_services().await;
+    add_revertible_app(&city).await;
+    let lines = dry_run(&city, "member", "POST /v1/apps/shop/revert", json!({})).await;
+    assert_has(&lines, "replaces: Application shop returns to its earlier files and databases.");
+}
+
+#[tokio::test]
+async fn a_restore_names_the_newer_database_in_the_trash() {
+    let city = with_services().await;
+    back_up(&city.cluster);
+    city.delete("member", "/v1/databases/ledger").await.ok();
+
+    let lines = dry_run(&city, "member", RESTORE, json!({ "kind": "database", "name": "ledger" })).await;
+    assert_has(&lines, "replaces: Older data takes the name of database ledger, whose newer data");
+
+    let copy = json!({ "kind": "database", "name": "ledger", "as": "old" });
+    check(&city, [(RESTORE, copy, "creates: A backup is restored as old.")]).await;
+}
+
+#[tokio::test]
+async fn a_copy_names_what_it_lacks_and_a_removed_target_what_stays() {
+    let city = with_services().await;
+    city.vm("web").await;
+    push(&city, "member", "shop", json!({ "mounts": [{ "path": "uploads", "share": "files" }] })).await.ok();
+    back_up(&city.cluster);
+
+    let copy = |kind: &str, name: &str| json!({ "kind": kind, "name": name, "as": "old" });
+    let cases = [
+        (RESTORE, copy("vm", "web"), "creates: A copied VM stays stopped"),
+        (RESTORE, copy("vm", "web"), "creates: The copy old gets none of the original's public addresses."),
+        (RESTORE, copy("app", "shop"), "creates: The copy old gets no cron jobs."),
+    ];
+    check(&city, cases).await;
+
+    let lines = dry_run(&city, "admin", "DELETE /v1/backup-targets/nas?force=true", Value::Null).await;
+    assert_has(&lines, "keeps: The backups in backup target nas stay there, and no longer expire.");
+}
+
+#[tokio::test]
+async fn a_push_names_the_database_that_it_replaces_and_its_rule_for_staff() {
+    let city = with_services().await;
+    let bind =
+        json!({ "database": "ledger", "user": "ledger", "schema": "ledger", "password": DATABASE_PASSWORD });
+    push(&city, "member", "shop", json!({ "bind": [bind] })).await.ok();
+    push(&city, "member", "wiki", json!({ "persistent_share": "files" })).await.ok();
+
+    let start = "POST /v1/operations";
+    let binding = |name: &str| json!({ "push": { "name": "shop", "databases": [{ "name": name, "engine": "mysql" }], "change": {} } });
+    let staff =
+        json!({ "push": { "name": "shop", "change": { "staff_only": { "networks": ["10.0.0.0/8"] } } } });
+    let variable = json!({ "env": { "A": "1" } });
+    let cases = [
+        (start, binding("other"), "interrupts: Application shop loses its access to database ledger."),
+        (start, binding("ledger"), "changes: Application shop gets a new release."),
+        (start, staff, "interrupts: Application shop no longer admits every client from 0.0.0.0/0."),
+        ("PATCH /v1/apps/wiki", variable, "interrupts: Application wiki restarts."),
+    ];
+    check(&city, cases).await;
+}

@@ -95,15 +95,13 @@ pub(super) fn report_shutdowns(out: &mut Report<'_>, requested: &State) {
 
         // A guest gets time to shut down only for disks that outlast it.
         let vm = out.object(Subject::Vm(old.id));
-        let keeps_disk = before.each::<Volume>().any(|(resource, volume)| {
-            volume.vm == Some(old.id)
-                && Existence::of(after, Subject::Resource(resource.key())) != Existence::Absent
+        let mut disks = before.each::<Volume>().filter(|(_, volume)| volume.vm == Some(old.id));
+        let has_time = disks.any(|(disk, _)| match Existence::of(after, Subject::Resource(disk.key())) {
+            Existence::Live => true,
+            Existence::Trashed { .. } => !new.control.is_stop_forced,
+            Existence::Absent => false,
         });
-        let text = if keeps_disk && !new.control.is_stop_forced {
-            texts::would_shut_down_first(&vm)
-        } else {
-            texts::would_cut_power(&vm)
-        };
+        let text = if has_time { texts::would_shut_down_first(&vm) } else { texts::would_cut_power(&vm) };
         out.add(Effect::Interrupts, &vm, text);
     }
 }

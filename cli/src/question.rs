@@ -49,7 +49,7 @@ impl App {
         };
 
         for consequence in consequences {
-            out.talk(consequence.text.to_string());
+            out.talk(&consequence.text);
         }
 
         match refusal {

@@ -354,7 +354,7 @@ pub async fn seen_logins(paths: &Paths, patience: Duration) -> io::Result<BTreeM
     Ok(serde_json::from_slice(&answer)?)
 }
 
-/// Makes the proxy listen in a new sandbox now. Otherwise it does so within a second.
+/// Makes the proxy listen in a new sandbox now. Otherwise it does so within seconds.
 pub(crate) async fn refresh(run: &Path) {
     if let Ok(mut stream) = UnixStream::connect(proxy_socket(run)).await {
         let _ = stream.write_all(b"refresh\n").await;

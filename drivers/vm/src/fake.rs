@@ -372,7 +372,7 @@ fn fenced(doing: &str, got: Epoch, granted: Epoch) -> DriverError {
     DriverError::Fenced { doing: doing.into(), got: got.0, granted: granted.0 }
 }
 
-fn own<'a>(
+fn unfenced_instance<'a>(
     server: &'a mut Server,
     doing: &str,
     vm: VmId,

@@ -118,7 +118,7 @@ async fn check_page(instance: &Instance, prepared: &Prepared, path: &str, depth:
         match trail.turn(location, cookies) {
             Turn::Follow => {}
             Turn::Leave => return Verdict::Good,
-            Turn::Loop => return Verdict::Broken(message::page_redirects_endlessly(&path).text()),
+            Turn::Loop => return Verdict::Broken(message::page_redirects_endlessly(path).text()),
         }
     }
 }

@@ -95,6 +95,8 @@ async fn objects_that_the_caller_may_not_read_are_only_counted() {
 
     let shown = dry_run(&city, "admin", "PATCH /v1/app-settings", change.clone()).await;
     assert_has(&shown, "interrupts: Application shop is no longer reachable at shop.");
+    assert_has(&shown, "changes: The addresses of applications change to *.apps.example.net");
+    assert_has(&shown, "changes: The domain needs a new wildcard certificate for *.apps.example.net.");
     let counted = dry_run(&city, "operator", "PATCH /v1/app-settings", change).await;
     assert_has(&counted, "interrupts: Interrupted objects that you may not see: 1.");
     assert!(!counted.concat().contains("shop"), "{counted:#?}");
@@ -171,8 +173,39 @@ async fn removing_the_mail_relay_names_the_alerts_that_stop() {
         .ok();
 
     let lines = dry_run(&city, "admin", "PATCH /v1/app-settings", json!({ "mail_relay": "" })).await;
-    assert_has(&lines, "interrupts: Alert duty stops sending warnings.");
+    assert_has(
+        &lines,
+        "interrupts: Alert duty stops sending warnings, unless every server has a working sendmail.",
+    );
     assert_has(&lines, "interrupts: Applications can no longer send mail.");
+}
+
+#[tokio::test]
+async fn only_a_disk_that_is_overwritten_is_reported_as_formatted() {
+    let city = FakeCity::new().await;
+    let lun = "iscsi://10.0.0.9/iqn.2001-04.org.example:scp/1";
+    for (body, start) in [
+        (
+            json!({ "lvm": { "group": "data", "size_mib": 102_400 } }),
+            "changes: The server n1 creates or grows",
+        ),
+        (json!({ "device": lun }), "changes: The server n1 connects the LUN"),
+        (json!({ "device": lun, "overwrite": true }), "replaces: The server n1 formats the device"),
+    ] {
+        let lines = dry_run(&city, "admin", "POST /v1/nodes/n1/disks", body).await;
+        assert_has(&lines, start);
+        assert_eq!(lines.len(), 1, "{lines:#?}");
+    }
+}
+
+#[tokio::test]
+async fn a_check_for_updates_interrupts_nothing() {
+    let city = FakeCity::new().await;
+    let lines = dry_run(&city, "admin", "POST /v1/upgrade", json!({ "check": true })).await;
+    assert_eq!(lines, ["changes: The servers download the updates, and install nothing."]);
+
+    let lines = dry_run(&city, "admin", "POST /v1/upgrade", json!({})).await;
+    assert_has(&lines, "interrupts: Each server in turn installs updates");
 }
 
 #[tokio::test]

@@ -30,6 +30,7 @@ use scp_model::{
         impact::{Departure, Impact},
     },
     image::{Firmware, Image, ImageContent},
+    node::disk::DiskSource,
     unit::explain::{CopiesExplanation, Explanation},
     vm::snapshot::SnapshotConsistency,
     volume::snapshot::{SnapshotOwner, SnapshotReport, TakenSnapshot},
@@ -191,7 +192,12 @@ impl Nodes for DryCluster {
 
             NodeRequest::Reboot(_) => self.withhold(Withheld::Restart(node)),
             NodeRequest::ShutDown(_) => self.withhold(Withheld::Shutdown(node)),
-            NodeRequest::FormatDisk(_) | NodeRequest::AttachDisk(_) => self.withhold(Withheld::NewDisk(node)),
+            NodeRequest::FormatDisk(_) => self.withhold(Withheld::NewDisk(node)),
+            NodeRequest::AttachDisk(order) => self.withhold(match order.source {
+                DiskSource::Lun { may_overwrite: true, .. } => Withheld::NewDisk(node),
+                DiskSource::Lun { may_overwrite: false, .. } => Withheld::NewLun(node),
+                DiskSource::LogicalVolume { .. } => Withheld::LogicalVolume(node),
+            }),
             NodeRequest::ZeroDamagedBlocks(order) => self.withhold(Withheld::Zeroing(order.volume)),
             NodeRequest::PrepareAuthority(_) => self.withhold(Withheld::NewAuthority),
             _ => self.deny(),

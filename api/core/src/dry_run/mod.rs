@@ -66,6 +66,10 @@ pub enum Withheld {
     Shutdown(NodeId),
     /// A device of the node is prepared for volumes.
     NewDisk(NodeId),
+    /// The node connects a LUN, and overwrites no data on it.
+    NewLun(NodeId),
+    /// The node creates or grows its logical volume.
+    LogicalVolume(NodeId),
     /// The node deletes its surplus copies, and then leaves the city.
     Removal(NodeId),
     /// The volume's damaged blocks are overwritten.

@@ -122,6 +122,12 @@ fn describe(state: &State, order: Withheld) -> v1::Consequence {
         Withheld::NewDisk(node) => {
             of_node(ConsequenceEffect::Replaces, node, |name| texts::server_would_format_device(&name))
         }
+        Withheld::NewLun(node) => {
+            of_node(ConsequenceEffect::Changes, node, |name| texts::server_would_connect_lun(&name))
+        }
+        Withheld::LogicalVolume(node) => {
+            of_node(ConsequenceEffect::Changes, node, |name| texts::server_would_extend_lvm(&name))
+        }
         Withheld::Removal(node) => {
             of_node(ConsequenceEffect::Deletes, node, |name| texts::server_would_leave_with_surplus(&name))
         }

@@ -47,10 +47,14 @@ scp_model::catalogue! {
 
     would_change_city() = "the city's settings change";
     would_silence(object) = "{object} stops sending warnings";
+    would_need_sendmail(object) = "{object} stops sending warnings, unless every server has a working sendmail";
     would_end_app_mail() = "applications can no longer send mail";
     would_end_encryption() = "the traffic of VMs between servers is no longer encrypted";
+    would_lower_mtu() = "workloads get a lower MTU at their next start. Restart VMs that send large UDP datagrams or drop ICMP";
     would_end_renewals() = "certificates from ACME are no longer renewed";
     would_use_own_ca(host) = "the certificate for {host} is no longer used. Where the city's own CA takes over, browsers show a warning";
+    would_move_domain(host) = "the addresses of applications change to {host}, which needs a DNS record";
+    would_need_wildcard(host) = "the domain needs a new wildcard certificate for {host}. Until then, the city's own CA signs its names";
     would_end_queries(object) = "neither city can query the other under {object}";
     would_erase(object) = "all workloads, data and backups of {object}, its trash and its key are destroyed";
     would_change_outside_record(name) = "the record of a copy of {name} outside the city changes";
@@ -143,6 +147,7 @@ scp_model::catalogue! {
     would_test_restore(name) = "a backup of {name} is restored into a temporary copy, and tested";
     would_recover_city() = "the lost objects return to the data in their backups";
     would_upgrade_city() = "each server in turn installs updates, and restarts if needed. Services that cannot move are interrupted";
+    would_check_for_updates() = "the servers download the updates, and install nothing";
     would_import_project(name) = "the exported objects are created in project {name}";
     would_copy(object) = "the data of {object} is copied";
     would_cancel_operation(object) = "an operation on {object} stops. Data that it has already imported may remain";

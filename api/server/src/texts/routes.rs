@@ -23,6 +23,8 @@ scp_model::catalogue! {
     server_would_restart(name) = "The server {name} restarts";
     server_would_shut_down(name) = "The server {name} stops its services and powers off";
     server_would_format_device(name) = "The server {name} formats the device, unless it holds volumes already";
+    server_would_connect_lun(name) = "The server {name} connects the LUN, and formats it only if it is empty";
+    server_would_extend_lvm(name) = "The server {name} creates or grows its logical volume in the free space of the volume group";
     server_would_leave_with_surplus(name) = "The server {name} deletes its copies of data that the other servers have too, and leaves the city";
     blocks_would_be_zeroed(name) = "The blocks of the volume {name} that are damaged on every replica are overwritten with zeros";
     authority_would_be_replaced() = "The city gets a new CA, which clients must then trust";

@@ -23,10 +23,12 @@ pub(super) fn report(out: &mut Report<'_>) {
     report_certificates(out);
     report_records(out);
 
-    if before.tunnel_encryption() == TunnelEncryption::On
-        && after.tunnel_encryption() == TunnelEncryption::Off
-    {
+    let was_encrypted = before.tunnel_encryption() == TunnelEncryption::On;
+    if was_encrypted && after.tunnel_encryption() == TunnelEncryption::Off {
         out.add_general(Effect::LeavesOpen, texts::would_end_encryption());
+    }
+    if !was_encrypted && after.tunnel_encryption() == TunnelEncryption::On {
+        out.add_general(Effect::Changes, texts::would_lower_mtu());
     }
 
     let directories: BTreeSet<&Name> =
@@ -63,7 +65,7 @@ fn report_mail(out: &mut Report<'_>) {
     for (resource, alert) in after.each::<Alert>() {
         if alert.relay.is_none() && alert.address.starts_with("mailto:") {
             let alert = out.resource(Kind::Alert, resource.id);
-            out.add(Effect::Interrupts, &alert, texts::would_silence(&alert));
+            out.add(Effect::Interrupts, &alert, texts::would_need_sendmail(&alert));
         }
     }
 }
@@ -75,7 +77,14 @@ fn report_certificates(out: &mut Report<'_>) {
         out.add_general(Effect::Interrupts, texts::would_end_renewals());
     }
     if old.wildcard.is_some() && new.wildcard.is_none() {
-        out.add_general(Effect::Interrupts, texts::would_use_own_ca(&format!("*.{}", new.domain)));
+        out.add_general(Effect::Interrupts, texts::would_use_own_ca(&format!("*.{}", old.domain)));
+    }
+    if old.domain != new.domain {
+        let host = format!("*.{}", new.domain);
+        out.add_general(Effect::Changes, texts::would_move_domain(&host));
+        if new.wildcard.is_none() {
+            out.add_general(Effect::Changes, texts::would_need_wildcard(&host));
+        }
     }
 
     for row in specs::<Certificate>(before, after).into_iter().filter(|row| row.new.is_none()) {

@@ -72,7 +72,7 @@ fn report_start(out: &mut Report<'_>, work: &Workflow) {
         OperationKind::BackupProof => out.add_general(Effect::Creates, texts::would_test_restore(name)),
         OperationKind::CityRecovery => out.add_general(Effect::Replaces, texts::would_recover_city()),
 
-        OperationKind::CityUpgrade => out.add_general(Effect::Interrupts, texts::would_upgrade_city()),
+        OperationKind::CityUpgrade => report_upgrade(out, work),
         OperationKind::NodeRestart => {
             out.add(Effect::Interrupts, &object, texts::would_restart(&object));
             if let Subject::Node(node) = work.subject {
@@ -96,6 +96,15 @@ fn report_start(out: &mut Report<'_>, work: &Workflow) {
         | OperationKind::ProjectExport
         | OperationKind::ExportDownload
         | OperationKind::OpenStackCopy => out.add_general(Effect::Creates, texts::would_copy(&object)),
+    }
+}
+
+fn report_upgrade(out: &mut Report<'_>, work: &Workflow) {
+    let request = workflow::open::<v1::CityUpgrade>(out.call.cluster(), work.project, &work.parameters);
+    if request.is_ok_and(|request| request.check) {
+        out.add_general(Effect::Changes, texts::would_check_for_updates());
+    } else {
+        out.add_general(Effect::Interrupts, texts::would_upgrade_city());
     }
 }
 

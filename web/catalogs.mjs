@@ -16,7 +16,10 @@ export async function catalogOf(language) {
   const catalog = { ...(await load(`${language}.ts`)).catalog };
   for (const name of readdirSync(new URL("areas", directory)).sort()) {
     const { texts = {} } = await load(`areas/${name}`);
-    for (const [message, row] of Object.entries(texts)) catalog[message] ??= row[LANGUAGES.indexOf(language)];
+    for (const [message, row] of Object.entries(texts)) {
+      if (Object.hasOwn(catalog, message)) throw new Error(`areas/${name}: "${message}" is defined twice`);
+      catalog[message] = row[LANGUAGES.indexOf(language)];
+    }
   }
   return catalog;
 }

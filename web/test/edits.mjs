@@ -16,8 +16,11 @@ function otherValues(form) {
   });
 }
 
-async function open(visitor, label) {
-  await visitor.press(label);
+/** By its place among the buttons of its label, because the header and a section can both have "Edit". */
+async function open(visitor, { label, at }) {
+  const buttons = visitor.main.getByRole("button", { name: label, exact: true, includeHidden: true });
+  await visitor.settle();
+  await visitor.click(buttons.and(visitor.main.locator("[data-edits]")).nth(at));
   await visitor.dialog.locator("form[data-edits]").waitFor();
   await visitor.settle();
 }
@@ -33,11 +36,12 @@ async function save(visitor) {
   await visitor.main.locator(".menu[open]").waitFor({ state: "detached" });
 }
 
-async function saveUnchanged(admin, label) {
+async function saveUnchanged(admin, button) {
+  const { label } = button;
   const sent = [];
   const record = (it) => it.method() !== "GET" && sent.push(`${it.method()} ${it.url()}`);
   admin.page.on("request", record);
-  await open(admin, label);
+  await open(admin, button);
   const before = await valuesOf(admin);
   // Something that is not set up yet has empty required fields. The browser refuses these, and nothing else.
   const refused = await admin.dialog
@@ -47,7 +51,7 @@ async function saveUnchanged(admin, label) {
   await admin.confirm();
   if (refused.length === 0) await admin.dialog.getByText("Nothing has changed").waitFor();
   await admin.closeForm();
-  await open(admin, label);
+  await open(admin, button);
   assert.deepEqual(await valuesOf(admin), before, `${label} has changed nothing`);
   admin.page.off("request", record);
   assert.deepEqual(sent, [], `${label} sends nothing`);
@@ -66,16 +70,20 @@ async function harmlessChanges(admin) {
   return found;
 }
 
-async function editTogether(admin, colleague, label, [mine, theirs]) {
+async function editTogether(admin, colleague, button, [mine, theirs]) {
   await type(admin, mine.name, mine.value);
   await colleague.go(new URL(admin.page.url()).hash);
-  await open(colleague, label);
+  await open(colleague, button);
   await type(colleague, theirs.name, theirs.value);
   await save(colleague);
   await save(admin);
-  await open(admin, label);
+  await open(admin, button);
   const now = new Map(await valuesOf(admin));
-  assert.deepEqual([now.get(mine.name), now.get(theirs.name)], [mine.value, theirs.value], `${label} keeps both`);
+  assert.deepEqual(
+    [now.get(mine.name), now.get(theirs.name)],
+    [mine.value, theirs.value],
+    `${button.label} keeps both`,
+  );
   for (const { name, old } of [mine, theirs]) await type(admin, name, old);
   await save(admin);
 }
@@ -86,17 +94,20 @@ export async function checkEditForms(admin) {
   const opened = new Set();
   const shared = [];
   const check = async (screen) => {
-    for (const label of await admin.main.locator("button[data-edits]").allTextContents()) {
+    const buttons = await admin.main
+      .locator("button[data-edits]")
+      .evaluateAll((all) => all.map((it) => ({ label: it.textContent, isInHeader: !it.closest("section") })));
+    for (const [index, { label, isInHeader }] of buttons.entries()) {
+      const button = { label, at: buttons.slice(0, index).filter((it) => it.label === label).length };
       // The buttons of a detail page's header are on each of its tabs.
-      const isInHeader = await admin.main.locator("button[data-edits]:not(section *)", { hasText: label }).count();
       const key = `${isInHeader ? screen.replace(/-detail.*/, "-detail") : screen} ${label}`;
       if (opened.has(key)) continue;
       opened.add(key);
-      await saveUnchanged(admin, label);
+      await saveUnchanged(admin, button);
       const changes = await harmlessChanges(admin);
       if (changes.length < 2) await admin.closeForm();
       else {
-        await editTogether(admin, colleague, label, changes);
+        await editTogether(admin, colleague, button, changes);
         shared.push(label);
       }
     }

@@ -18,6 +18,14 @@ const ACTIONS = [
   ["load-balancers", "ssh", "", "Edit", { Port: "20022" }, (it) => it.port === 20_022],
   ["security-groups", "office", "", "Add a rule", { Protocol: "icmp" }, (it) => it.rules.length === 2],
   [
+    "security-groups",
+    "office",
+    "",
+    "Add an outgoing rule",
+    { Ports: "53", To: "192.0.2.0/24" },
+    (it) => it.all_rules.some((rule) => rule.egress && rule.allow === "tcp:53"),
+  ],
+  [
     "projects",
     "library",
     "",

@@ -66,6 +66,27 @@ const quota = () =>
     requests: (changed) => call("PUT", "/v1/x/quota", changed),
   }).form();
 
+test("a request that tests a location is repeated with its key until the test has ended", async () => {
+  const api = mockApi();
+  const answer = globalThis.fetch;
+  globalThis.fetch = async (path, init) => {
+    const response = await answer(path, init);
+    return path === "/v1/x" && api.sent.length < 2 ? Response.json({}, { status: 202 }) : response;
+  };
+  const user = await open({ ...plain(), requests: (body) => ({ ...call("PUT", "/v1/x", body), testsLocation: true }) });
+  await user.submit();
+  assert.deepEqual([user.isDone, api.sent.length, api.sent[0].key], [true, 2, api.sent[1]?.key]);
+});
+
+test("a revert is sent, although each dry run gives its snapshot another name and time", async () => {
+  const kept = () => `they stay in undo-${crypto.randomUUID().slice(0, 8)} until ${new Date().toISOString()}`;
+  const api = mockApi(() => ({ consequences: [{ effect: "interrupts", text: kept() }] }));
+  const user = await open(plain());
+  while (!user.form.preview || user.form.isUnread) await sleep(20);
+  await user.submit();
+  assert.equal(api.sent.length, 1);
+});
+
 test("a harmless form is sent at once, also without a preview", async () => {
   for (const foresee of [undefined, () => Promise.reject(new Error("no dry run"))]) {
     const api = mockApi(foresee);

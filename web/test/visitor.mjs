@@ -108,7 +108,10 @@ export class Visitor {
       await within.waitFor();
       for (const menu of await within.locator(".row-menu:not([open]) summary").all()) await menu.click();
     }
-    const button = within.getByRole("button", { name, exact: true, includeHidden: true }).first();
+    await this.click(within.getByRole("button", { name, exact: true, includeHidden: true }).first());
+  }
+
+  async click(button) {
     await button.waitFor({ state: "attached" });
     if (!(await button.isVisible())) await button.locator("xpath=ancestor::details[1]/summary").click();
     await button.click();

@@ -94,6 +94,8 @@ export interface Call {
   ifMatch?: string;
   /** It starts an operation, whose progress the form shows. */
   isOperation?: true;
+  /** It answers 202 while the servers test a location, and is repeated with the same key until they are done. */
+  testsLocation?: true;
 }
 
 export const call = (method: Method, path: string, body?: unknown): Call => ({ method, path, body });
@@ -116,6 +118,7 @@ export const unanswered = new Map<string, string>();
 type OnOperation = (operation: Api["Operation"]) => void;
 
 const OFFLINE_MS_MAX = 300_000;
+const TEST_MS_MAX = 600_000;
 export const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Returns the operation when it has ended. It outlasts a restart of this server, and so does the wait. */
@@ -139,7 +142,7 @@ async function follow(started: Api["Operation"], onOperation: OnOperation): Prom
  * state of the operation that the request starts.
  */
 export async function sendCall<T = unknown>(
-  { method, path, body, ifMatch }: Call,
+  { method, path, body, ifMatch, testsLocation }: Call,
   onOperation?: OnOperation,
 ): Promise<T> {
   const change = JSON.stringify([method, path, body]);
@@ -155,6 +158,10 @@ export async function sendCall<T = unknown>(
   };
   const submit = () => request(path, { method, headers, body: JSON.stringify(body) }).catch(keepKey);
   let response = await submit();
+  for (const end = Date.now() + TEST_MS_MAX; testsLocation && response.status === 202; response = await submit()) {
+    if (Date.now() > end) throw new Error(t("The location does not answer. Nothing was changed."));
+    await sleep(500);
+  }
   if (onOperation && response.status === 202) {
     const { error } = await follow(await response.json(), onOperation).catch(keepKey);
     if (error) throw new ApiError(error);

@@ -237,7 +237,7 @@ function Editor({ form: declared, opened, onDone, onCancel }: EditorProps & { op
   const Layout = isPage(form) ? Sections : Fields;
   const isSending = busy && !submission.isChecking;
   const warning = form.warning?.(values);
-  const isDangerous = form.destructive || form.loses || name || preview?.consequences.some(isGrave);
+  const isDangerous = form.destructive || name || preview?.consequences.some(isGrave);
   // An empty field stands in the command as its name in capitals.
   const missing = fields.filter(([key, field]) => !field.optional && !values[key]);
   const command = form.command({ ...values, ...Object.fromEntries(missing.map(([key]) => [key, key.toUpperCase()])) });
@@ -250,11 +250,6 @@ function Editor({ form: declared, opened, onDone, onCancel }: EditorProps & { op
     >
       <div class="dialog-body" onInput={onInput} onFocusIn={() => setTyping(undefined)}>
         {form.intro && <div class="intro">{form.intro}</div>}
-        {form.loses && (
-          <div class="notice bad" aria-live="polite">
-            {form.loses(values)}
-          </div>
-        )}
         <Layout of={fields} error={error ?? expected} conflicts={conflicts} input={input} />
         <div class="preview stack" aria-live="polite" aria-busy={isDue}>
           {warning && <div class="notice warn">{warning}</div>}

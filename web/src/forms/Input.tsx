@@ -17,13 +17,14 @@ interface Props {
 type Shared = Pick<InputHTMLAttributes, "id" | "name" | "required" | "aria-invalid" | "aria-describedby">;
 
 export function Input(props: Props) {
-  const { name, field, error } = props;
+  const { name, field } = props;
   const id = useId();
-  const fault = field.check?.(props.values[name] ?? "") || "";
+  const fault = field.check?.(props.values[name] ?? "", props.values) || "";
   useLayoutEffect(
     () => (document.getElementById(id) as HTMLInputElement | null)?.setCustomValidity(fault),
     [id, fault],
   );
+  const error = props.error || fault;
   if (field.rows) return <Rows {...props} {...field.rows} />;
   const shared: Shared = {
     id,

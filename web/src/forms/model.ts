@@ -23,7 +23,6 @@ export interface Unit {
 }
 
 export const GIB: Unit = { symbol: "GiB", factor: 1024 };
-export const MINUTES: Unit = { symbol: "min", factor: 60 };
 export const HOURS: Unit = { symbol: "h", factor: 3600 };
 export const DAYS: Unit = { symbol: "d", factor: 86_400 };
 
@@ -53,7 +52,7 @@ export interface Field {
   /** Of a number whose unit is not the API's. */
   unit?: Unit;
   /** Why the text cannot be sent, if the API would never see the fault. */
-  check?(text: string): string | false;
+  check?(text: string, values: Values): string | false;
   /** In an edit form: the API's value, where it is not the text, the number or the state of the box. */
   parse?(text: string): unknown;
   /** Set by `editing`: the initial value is the present one, and stays even if it is not among the choices. */
@@ -140,8 +139,6 @@ interface Layout<K extends string> {
   fields?: Record<K, Field | false>;
   /** A fact that no server can know. The server states all other consequences. */
   warning?(values: Values<K>): ComponentChildren;
-  /** @deprecated The server states the consequences. */
-  loses?(values: Values<K>): ComponentChildren;
   /** A name to type first, even if there is no preview. A consequence that cannot be undone asks for one by itself. */
   confirm?(values: Values<K>): string | false;
   /** Of a request that ended after its dialog was closed: the dialog shows only this. */

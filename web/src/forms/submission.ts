@@ -35,10 +35,13 @@ function callsToTry(form: Form, values: Values): Call[] {
   return provesIdentity ? [] : callsOf((form.requests ?? form.preview)?.(values));
 }
 
-/** What the user must have read before submitting. Times are left out, because they differ in each dry run. */
+/** Times, and the names of the snapshots that reverts keep, differ in each dry run. */
+const VARYING = /\d{4}-\d\d-\d\dT[\d:.]+Z|\bundo-[0-9a-f]{8}|[0-9a-f-]{36}/g;
+
+/** What the user must have read before submitting. */
 function toRead(form: Form, preview?: Preview): string[] {
   const grave = preview?.consequences.filter(isGrave) ?? [];
-  const lines = grave.map((it) => `${it.object?.id} ${it.text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, "")}`);
+  const lines = grave.map((it) => `${it.object?.id} ${it.text.replace(VARYING, "")}`);
   return preview?.isUnknown && form.destructive ? [...lines, "unknown"] : lines;
 }
 
@@ -57,7 +60,9 @@ function usePreview(form: Form, values: Values, isOff: boolean, unsent: (calls: 
   const [shown, setShown] = useState<Preview & { key: string }>();
   const latest = useRef(0);
   const fields = fieldsOf(form, values);
-  const isComplete = fields.every(([key, field]) => (values[key] ? !field.check?.(values[key]) : field.optional));
+  const isComplete = fields.every(
+    ([key, field]) => (values[key] || field.optional) && !field.check?.(values[key] ?? "", values),
+  );
   // A secret leaves the browser only when the form is submitted.
   const secrets = fields.filter(([key, field]) => field.type === "password" && values[key]);
   const masked = { ...values, ...Object.fromEntries(secrets.map(([key]) => [key, STAND_IN])) };
@@ -139,6 +144,7 @@ async function execute(form: Form, values: Values, context: Context, answers: Ma
   const notes: string[] = [];
   for (const call of calls) {
     if (answers.has(JSON.stringify(call))) continue;
+    if (call.testsLocation) context.onProgress(undefined, t("Testing the location…"));
     const result = call.isOperation ? await perform(call, context) : { response: await sendCall(call), notes: [] };
     answers.set(JSON.stringify(call), result.response);
     notes.push(...result.notes);
@@ -185,7 +191,7 @@ export function useSubmission(declared: Form, opened: Version | undefined, { onD
   }
 
   async function send(next: Form, wanted: Values, key: string) {
-    isPaused.set(!!(next.destructive || next.loses));
+    isPaused.set(!!next.destructive);
     const onProgress = (progress?: number, status?: ComponentChildren) => setState({ busy: true, progress, status });
     const files = filesIn(wanted);
     try {

@@ -5,8 +5,6 @@ export const catalog: Catalog = {
   "A city needs three servers to survive the loss of one.":
     "Μια πόλη χρειάζεται τρεις διακομιστές για να αντέξει την απώλεια ενός.",
   "A database needs attention": "Μια βάση δεδομένων χρειάζεται προσοχή",
-  "A disabled user cannot log in, and keeps all roles.":
-    "Ένας ανενεργός χρήστης δεν μπορεί να συνδεθεί και κρατά όλους τους ρόλους.",
   "A disk (qcow2, raw, VMDK, VHD, VHDX, VDI) or an ISO image.":
     "Δίσκος (qcow2, raw, VMDK, VHD, VHDX, VDI) ή εικόνα ISO.",
   "A full backup is made daily, and changes are saved every minute. Any moment of the last seven days can be restored.":
@@ -14,7 +12,6 @@ export const catalog: Catalog = {
   "A language model wrote this translation.": "Η μετάφραση γράφτηκε από γλωσσικό μοντέλο.",
   "A lower quota stops nothing that exists already.": "Ένα χαμηλότερο όριο δεν σταματά τίποτα που υπάρχει ήδη.",
   "A new database takes about a minute.": "Μια νέα βάση χρειάζεται περίπου ένα λεπτό.",
-  "A new release starts without this variable.": "Ξεκινά νέα έκδοση χωρίς αυτή τη μεταβλητή.",
   "A new size: {size}": "Νέο μέγεθος: {size}",
   "A policy forbids some of the data here.": "Μια πολιτική απαγορεύει εδώ ορισμένα από τα δεδομένα.",
   "A project owns workloads and data, and has its own people and quota.":
@@ -29,8 +26,6 @@ export const catalog: Catalog = {
     "Ένα στιγμιότυπο αποθηκεύει όλους τους δίσκους την ίδια στιγμή, ώστε να μπορείτε να επιστρέψετε σε αυτήν.",
   "A token never allows more than your own roles do.":
     "Ένα διακριτικό δεν επιτρέπει ποτέ περισσότερα από τους δικούς σας ρόλους.",
-  "Programs that have the present password lose their access.":
-    "Τα προγράμματα που έχουν τον τρέχοντα κωδικό χάνουν την πρόσβαση.",
   "A VM may use these addresses besides its own. For keepalived, give the same one to two VMs.":
     "Μια VM μπορεί να χρησιμοποιεί αυτές τις διευθύνσεις εκτός από τις δικές της. Για το keepalived, δώστε την ίδια σε δύο VM.",
   "A VM needs attention": "Μια VM χρειάζεται προσοχή",
@@ -60,7 +55,6 @@ export const catalog: Catalog = {
     "Διευθύνσεις στις οποίες οι VM είναι προσβάσιμες εκτός της πόλης.",
   "Adequacy decision": "Απόφαση επάρκειας",
   Administrator: "Διαχειριστής",
-  "All data on it is removed ({size}).": "Αφαιρούνται όλα τα δεδομένα ({size}).",
   "All events": "Όλα τα συμβάντα",
   "All projects": "Όλα τα έργα",
   "Allocated capacity": "Δεσμευμένη χωρητικότητα",
@@ -86,8 +80,6 @@ export const catalog: Catalog = {
   "Ctrl+Alt+Shift leaves the screen.": "Με Ctrl+Alt+Shift βγαίνετε από την οθόνη.",
   "Disk bus": "Δίαυλος δίσκων",
   Encrypt: "Κρυπτογράφηση",
-  "Encryption lowers the MTU of networks. Running VMs keep working.":
-    "Η κρυπτογράφηση μειώνει το MTU των δικτύων. Τα VM που εκτελούνται συνεχίζουν να λειτουργούν.",
   "Empty: everything that the application writes is kept. Otherwise only these directories are, separated by commas.":
     "Κενό: διατηρούνται όλα όσα γράφει η εφαρμογή. Διαφορετικά μόνο αυτοί οι κατάλογοι, χωρισμένοι με κόμματα.",
   "Files that it writes": "Αρχεία που γράφει",
@@ -97,7 +89,6 @@ export const catalog: Catalog = {
   "Change nothing, and list the files": "Καμία αλλαγή, μόνο λίστα των αρχείων",
   "Use the package's version": "Χρήση της έκδοσης του πακέτου",
   "Keep the application's version": "Διατήρηση της έκδοσης της εφαρμογής",
-  "Visitors wait while it restarts.": "Οι επισκέπτες περιμένουν όσο γίνεται επανεκκίνηση.",
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Τα αρχεία που γράφει η εφαρμογή οπουδήποτε αλλού χάνονται. Χωρίστε τους καταλόγους με κόμματα.",
   "For a guest without virtio drivers: SATA and e1000e.": "Για σύστημα χωρίς οδηγούς virtio: SATA και e1000e.",
@@ -125,32 +116,24 @@ export const catalog: Catalog = {
   "Overwrite data of no known format": "Αντικατάσταση δεδομένων άγνωστης μορφής",
   "Recovery codes left": "Υπόλοιποι κωδικοί ανάκτησης",
   "Recovery codes: each replaces the app once": "Κωδικοί ανάκτησης: ο καθένας αντικαθιστά την εφαρμογή μία φορά",
-  "Removing it destroys its keys.": "Η αφαίρεσή του καταστρέφει τα κλειδιά του.",
   "Scale to fit": "Προσαρμογή στο παράθυρο",
   Screen: "Οθόνη",
   "Send Ctrl+Alt+Del": "Αποστολή Ctrl+Alt+Del",
   "Services that work: {count} of {total}.": "Υπηρεσίες σε λειτουργία: {count} από {total}.",
-  "Set shared addresses": "Ορισμός κοινόχρηστων διευθύνσεων",
   "Some servers have not confirmed the encryption of their traffic yet.":
     "Ορισμένοι διακομιστές δεν έχουν επιβεβαιώσει ακόμη την κρυπτογράφηση της κίνησής τους.",
   "Stop encrypting": "Διακοπή κρυπτογράφησης",
-  "Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start.":
-    "Σταματήστε το VM για να αλλάξετε υλικολογισμικό, Secure Boot, TPM ή δίαυλο δίσκων. Τα υπόλοιπα αλλάζουν στην επόμενη εκκίνηση.",
   "The traffic of VMs between servers is encrypted with WireGuard.":
     "Η κίνηση των VM μεταξύ διακομιστών κρυπτογραφείται με WireGuard.",
   "The traffic of VMs between servers is not encrypted.": "Η κίνηση των VM μεταξύ διακομιστών δεν κρυπτογραφείται.",
-  "The VM gets a CD drive at its next start.": "Το VM αποκτά μονάδα CD στην επόμενη εκκίνηση.",
   "The change may have been made. You can submit this form again, unchanged.":
     "Η αλλαγή ίσως έχει γίνει. Μπορείτε να υποβάλετε ξανά αυτή τη φόρμα, χωρίς αλλαγές.",
   "The city's settings for applications were changed": "Οι ρυθμίσεις της πόλης για τις εφαρμογές άλλαξαν",
   "The disks of one SAN are one failure domain.": "Οι δίσκοι ενός SAN αποτελούν έναν τομέα αστοχίας.",
   "The export lacks a card's MAC address, so the card gets a new one.":
     "Από την εξαγωγή λείπει η διεύθυνση MAC μιας κάρτας, οπότε η κάρτα παίρνει νέα.",
-  "The LUN is formatted if it is empty.": "Το LUN διαμορφώνεται αν είναι κενό.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "Το χρονολόγιο καθυστερεί έως πέντε λεπτά. Για μεταγενέστερη στιγμή, πληκτρολογήστε τη στη φόρμα.",
-  "This city requires two-factor login. Turn it on, then log out and log in with a code.":
-    "Αυτή η πόλη απαιτεί σύνδεση δύο παραγόντων. Ενεργοποιήστε την, αποσυνδεθείτε και συνδεθείτε με κωδικό.",
   "Traffic between servers": "Κίνηση μεταξύ διακομιστών",
   "Volumes and databases without a backup outside the servers: {count}.":
     "Τόμοι και βάσεις δεδομένων χωρίς αντίγραφο ασφαλείας εκτός των διακομιστών: {count}.",
@@ -333,8 +316,6 @@ export const catalog: Catalog = {
   Follow: "Παρακολούθηση",
   "For a copy that runs beside the original.": "Για ένα αντίγραφο που λειτουργεί παράλληλα με το πρωτότυπο.",
   "For example: {example}": "Για παράδειγμα: {example}",
-  "For other memory or vCPUs the members restart one at a time. The disk can only grow.":
-    "Για άλλη μνήμη ή vCPU, τα μέλη επανεκκινούν ένα-ένα. Ο δίσκος μπορεί μόνο να μεγαλώσει.",
   "Forwarded ports": "Προωθημένες θύρες",
   "Free addresses of the servers' network, from which floating IPs are taken.":
     "Ελεύθερες διευθύνσεις του δικτύου των διακομιστών, από τις οποίες προέρχονται οι κινητές IP.",
@@ -346,7 +327,6 @@ export const catalog: Catalog = {
   "Give it a floating IP": "Απόδοση κινητής IP",
   "Grant a role": "Ανάθεση ρόλου",
   "Grant a role in a project": "Ανάθεση ρόλου σε έργο",
-  "Grant a role in the city": "Ανάθεση ρόλου στην πόλη",
   Hardware: "Υλικό",
   "Has to resolve to": "Πρέπει να αντιστοιχεί σε",
   "Health check": "Έλεγχος λειτουργίας",
@@ -375,12 +355,6 @@ export const catalog: Catalog = {
   "It is then reachable from outside the city.": "Τότε είναι προσβάσιμη εκτός της πόλης.",
   "It was deleted, or you have no role in its project.": "Διαγράφηκε ή δεν έχετε ρόλο στο έργο του.",
   "It was in {network}.": "Ήταν στο {network}.",
-  "Its package and variables become a new release. Databases and shares keep their present contents.":
-    "Το πακέτο και οι μεταβλητές της γίνονται νέα έκδοση. Οι βάσεις και οι κοινόχρηστοι χώροι κρατούν το τρέχον περιεχόμενο.",
-  "Its replicas move to other disks, and its capacity is no longer offered.":
-    "Τα αντίγραφά του μεταφέρονται σε άλλους δίσκους και η χωρητικότητά του δεν διατίθεται πλέον.",
-  "Its services are unavailable until it has started again. Its disks stay.":
-    "Οι υπηρεσίες της δεν διατίθενται μέχρι να ξεκινήσει ξανά. Οι δίσκοι της παραμένουν.",
   "Join token": "Διακριτικό ένταξης",
   Kind: "Είδος",
   Labels: "Ετικέτες",
@@ -428,14 +402,9 @@ export const catalog: Catalog = {
   "Name in OpenStack": "Όνομα στο OpenStack",
   "Name of the new database": "Όνομα της νέας βάσης",
   "Name of the other city": "Όνομα της άλλης πόλης",
-  "Neither city can query the other until both sign a new treaty.":
-    "Καμία πόλη δεν μπορεί να ρωτήσει την άλλη μέχρι να υπογράψουν νέα συμφωνία.",
   Network: "Δίκτυο",
   Networks: "Δίκτυα",
-  "New connections that only this rule allows are refused.":
-    "Οι νέες συνδέσεις που επιτρέπει μόνο αυτός ο κανόνας απορρίπτονται.",
   "New database: {engine}": "Νέα βάση δεδομένων: {engine}",
-  "New instances start before the old ones stop.": "Τα νέα στιγμιότυπα ξεκινούν πριν σταματήσουν τα παλιά.",
   "New MAC addresses": "Νέες διευθύνσεις MAC",
   "New password": "Νέος κωδικός πρόσβασης",
   Next: "Επόμενη",
@@ -466,8 +435,6 @@ export const catalog: Catalog = {
     "Μία διεύθυνση μπροστά από πολλές VM, με ελέγχους λειτουργίας και HTTPS.",
   "One on each line, such as team=water.": "Μία σε κάθε γραμμή, όπως team=water.",
   "Open a SQL prompt": "Άνοιγμα γραμμής εντολών SQL",
-  "Open connections are closed, and clients have to connect again.":
-    "Οι ανοιχτές συνδέσεις κλείνουν και οι πελάτες πρέπει να συνδεθούν ξανά.",
   Operator: "Χειριστής",
   "Or enter this secret": "Ή εισαγάγετε αυτό το μυστικό",
   "Other cities": "Άλλες πόλεις",
@@ -495,10 +462,6 @@ export const catalog: Catalog = {
   Private: "Ιδιωτική",
   "Private networks. A project gets its first one with its first VM, application or database.":
     "Ιδιωτικά δίκτυα. Ένα έργο αποκτά το πρώτο του με την πρώτη VM, εφαρμογή ή βάση δεδομένων.",
-  "Programs that log in as this user lose their access. The user's tables stay.":
-    "Τα προγράμματα που συνδέονται ως αυτός ο χρήστης χάνουν την πρόσβαση. Οι πίνακές του παραμένουν.",
-  "Programs that use this token lose their access.":
-    "Τα προγράμματα που χρησιμοποιούν αυτό το διακριτικό χάνουν την πρόσβαση.",
   Project: "Έργο",
   Projects: "Έργα",
   "Protect from deletion": "Προστασία από διαγραφή",
@@ -529,7 +492,6 @@ export const catalog: Catalog = {
   Releases: "Εκδόσεις",
   Reload: "Ανανέωση",
   Remove: "Αφαίρεση",
-  "Remove a role": "Αφαίρεση ρόλου",
   Rename: "Μετονομασία",
   Replica: "Αντίγραφο",
   Replicas: "Αντίγραφα",
@@ -646,32 +608,17 @@ export const catalog: Catalog = {
     "Τα μηχανήματα της πόλης. Καθένα εκτελεί φόρτους εργασίας και απαντά σε κάθε αίτημα.",
   "The original has {size}. An operator can add that size.":
     "Το πρωτότυπο έχει {size}. Ένας χειριστής μπορεί να προσθέσει αυτό το μέγεθος.",
-  "The password alone is then enough to log in.": "Τότε ο κωδικός πρόσβασης αρκεί για τη σύνδεση.",
   "The platform can run this application": "Η πλατφόρμα μπορεί να εκτελέσει αυτή την εφαρμογή",
   "The records of {name} are missing: it does not answer.": "Λείπουν οι μετρήσεις του {name}: δεν αποκρίνεται.",
   "The same on the command line": "Το ίδιο στη γραμμή εντολών",
-  "The server gets new workloads again.": "Ο διακομιστής λαμβάνει ξανά νέους φόρτους εργασίας.",
-  "The server gets no new workloads. Those that it has keep running.":
-    "Ο διακομιστής δεν λαμβάνει νέους φόρτους εργασίας. Όσοι έχει συνεχίζουν.",
-  "The server leaves the city for good. Data that only this server has is lost.":
-    "Ο διακομιστής φεύγει οριστικά από την πόλη. Τα δεδομένα που έχει μόνο αυτός χάνονται.",
   "The sizes that a VM can have. scpctl calls them flavors.":
     "Τα μεγέθη που μπορεί να έχει μια VM. Στο scpctl λέγονται flavors.",
-  "The snapshot becomes an image of the project.": "Το στιγμιότυπο γίνεται εικόνα του έργου.",
   "The token admits one server, until {time}.": "Το διακριτικό δέχεται έναν διακομιστή, έως {time}.",
   "The TPM will be new and empty. An encrypted disk will ask for its recovery key.":
     "Το TPM θα είναι νέο και κενό. Ένας κρυπτογραφημένος δίσκος θα ζητήσει το κλειδί ανάκτησής του.",
   "The trash is empty": "Ο κάδος είναι άδειος",
-  "The user loses the access that this role gives.": "Ο χρήστης χάνει την πρόσβαση που δίνει αυτός ο ρόλος.",
   "The user name or the password is wrong.": "Το όνομα χρήστη ή ο κωδικός πρόσβασης είναι λάθος.",
-  "The user's API tokens are revoked too.": "Ανακαλούνται και τα διακριτικά API του χρήστη.",
-  "The VM gets no more connections from this load balancer.":
-    "Η VM δεν θα λαμβάνει πλέον συνδέσεις από αυτόν τον εξισορροπητή.",
-  "The VM has to be stopped.": "Η VM πρέπει να είναι σταματημένη.",
-  "The VM is no longer reachable at this address.": "Η VM δεν θα είναι πλέον προσβάσιμη σε αυτή τη διεύθυνση.",
   "The VM is not running": "Η VM δεν εκτελείται",
-  "The VM moves to another server while it runs. It pauses for a moment.":
-    "Η VM μεταφέρεται σε άλλον διακομιστή ενώ λειτουργεί. Σταματά για μια στιγμή.",
   "The whole city": "Όλη η πόλη",
   Theme: "Θέμα",
   "There is no image yet. Upload one under Images.": "Δεν υπάρχει ακόμη εικόνα. Μεταφορτώστε μία στις Εικόνες.",
@@ -680,10 +627,6 @@ export const catalog: Catalog = {
   "This application and its database need a VM": "Η εφαρμογή και η βάση δεδομένων της χρειάζονται VM",
   "This application needs a VM; the platform can run its database":
     "Η εφαρμογή χρειάζεται VM· η πλατφόρμα μπορεί να εκτελέσει τη βάση δεδομένων της",
-  "This cannot be undone.": "Η ενέργεια δεν αναιρείται.",
-  "This creates a new database with the data of that moment. The present one stays as it is.":
-    "Δημιουργείται νέα βάση με τα δεδομένα εκείνης της στιγμής. Η τρέχουσα μένει ως έχει.",
-  "This creates a new release.": "Αυτό δημιουργεί νέα έκδοση.",
   "This page does not exist, or your roles do not allow it.": "Η σελίδα δεν υπάρχει ή οι ρόλοι σας δεν την επιτρέπουν.",
   "This server does not answer.": "Αυτός ο διακομιστής δεν αποκρίνεται.",
   "This server lacks some entries. Another server may have them.":
@@ -707,7 +650,6 @@ export const catalog: Catalog = {
   Unchanged: "Αμετάβλητο",
   Unhealthy: "Με πρόβλημα",
   Unknown: "Άγνωστο",
-  "Unmount it in the VM first. Its data stays.": "Αποπροσαρτήστε τον πρώτα μέσα στη VM. Τα δεδομένα του παραμένουν.",
   Unreachable: "Δεν αποκρίνεται",
   Unused: "Αχρησιμοποίητος",
   Up: "Σε λειτουργία",
@@ -727,10 +669,6 @@ export const catalog: Catalog = {
     "Εικονικές μηχανές (VM). Αν ο διακομιστής τους πάθει βλάβη, ξεκινούν σε άλλον.",
   Virtualisation: "Εικονικοποίηση",
   Visibility: "Ορατότητα",
-  "Visitors get an error page until you start it again.":
-    "Οι επισκέπτες βλέπουν σελίδα σφάλματος μέχρι να την ξεκινήσετε ξανά.",
-  "Visitors no longer reach the application at this address.":
-    "Οι επισκέπτες δεν θα βρίσκουν πλέον την εφαρμογή σε αυτή τη διεύθυνση.",
   VM: "VM",
   VMs: "Εικονικές μηχανές",
   Volume: "Τόμος",
@@ -744,15 +682,12 @@ export const catalog: Catalog = {
   Week: "Εβδομάδα",
   "What the analysis cannot tell": "Τι δεν μπορεί να κρίνει η ανάλυση",
   "Where is my data": "Πού είναι τα δεδομένα μου",
-  "While a treaty is suspended, neither city can query the other.":
-    "Όσο μια συμφωνία είναι σε αναστολή, καμία πόλη δεν μπορεί να ρωτήσει την άλλη.",
   "Who answers for the data in this city: name and address.":
     "Ποιος ευθύνεται για τα δεδομένα σε αυτή την πόλη: όνομα και διεύθυνση.",
   "Who did what, and who looked at private data.": "Ποιος έκανε τι, και ποιος είδε ιδιωτικά δεδομένα.",
   "Why is this waiting?": "Γιατί περιμένει;",
   "With a signed treaty, two cities can see each other's status and share images and applications.":
     "Με υπογεγραμμένη συμφωνία, δύο πόλεις βλέπουν η μία την κατάσταση της άλλης και μοιράζονται εικόνες και εφαρμογές.",
-  "Without a router, its VMs reach only each other.": "Χωρίς δρομολογητή, οι VM του επικοινωνούν μόνο μεταξύ τους.",
   "Working…": "Σε εξέλιξη…",
   Workloads: "Φόρτοι εργασίας",
   "Works, with warnings": "Με προειδοποιήσεις",

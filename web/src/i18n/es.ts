@@ -5,8 +5,6 @@ export const catalog: Catalog = {
   "A city needs three servers to survive the loss of one.":
     "Una ciudad necesita tres servidores para resistir la pérdida de uno.",
   "A database needs attention": "Una base de datos requiere atención",
-  "A disabled user cannot log in, and keeps all roles.":
-    "Un usuario desactivado no puede iniciar sesión y conserva todos sus roles.",
   "A disk (qcow2, raw, VMDK, VHD, VHDX, VDI) or an ISO image.":
     "Un disco (qcow2, raw, VMDK, VHD, VHDX, VDI) o una imagen ISO.",
   "A full backup is made daily, and changes are saved every minute. Any moment of the last seven days can be restored.":
@@ -14,7 +12,6 @@ export const catalog: Catalog = {
   "A language model wrote this translation.": "Un modelo de lenguaje escribió esta traducción.",
   "A lower quota stops nothing that exists already.": "Una cuota menor no detiene nada de lo que ya existe.",
   "A new database takes about a minute.": "Una base de datos nueva tarda cerca de un minuto.",
-  "A new release starts without this variable.": "Se inicia una nueva versión sin esta variable.",
   "A new size: {size}": "Un tamaño nuevo: {size}",
   "A policy forbids some of the data here.": "Una política prohíbe aquí algunos de estos datos.",
   "A project owns workloads and data, and has its own people and quota.":
@@ -28,8 +25,6 @@ export const catalog: Catalog = {
   "A snapshot saves all disks at one instant, so that you can return to it.":
     "Una instantánea guarda todos los discos en un mismo instante, para poder volver a él.",
   "A token never allows more than your own roles do.": "Un token nunca permite más que sus propios roles.",
-  "Programs that have the present password lose their access.":
-    "Los programas que tienen la contraseña actual pierden el acceso.",
   "A VM may use these addresses besides its own. For keepalived, give the same one to two VMs.":
     "Una VM puede usar estas direcciones además de las suyas. Para keepalived, asigne la misma a dos VM.",
   "A VM needs attention": "Una VM requiere atención",
@@ -59,7 +54,6 @@ export const catalog: Catalog = {
     "Direcciones por las que se accede a las VM desde fuera de la ciudad.",
   "Adequacy decision": "Decisión de adecuación",
   Administrator: "Administrador",
-  "All data on it is removed ({size}).": "Se eliminan todos sus datos ({size}).",
   "All events": "Todos los eventos",
   "All projects": "Todos los proyectos",
   "Allocated capacity": "Capacidad asignada",
@@ -85,8 +79,6 @@ export const catalog: Catalog = {
   "Ctrl+Alt+Shift leaves the screen.": "Ctrl+Alt+Mayús sale de la pantalla.",
   "Disk bus": "Bus de los discos",
   Encrypt: "Cifrar",
-  "Encryption lowers the MTU of networks. Running VMs keep working.":
-    "El cifrado reduce la MTU de las redes. Las VM en ejecución siguen funcionando.",
   "Empty: everything that the application writes is kept. Otherwise only these directories are, separated by commas.":
     "Vacío: se conserva todo lo que escribe la aplicación. Si no, solo estos directorios, separados por comas.",
   "Files that it writes": "Archivos que escribe",
@@ -96,7 +88,6 @@ export const catalog: Catalog = {
   "Change nothing, and list the files": "No cambiar nada y mostrar los archivos",
   "Use the package's version": "Usar la versión del paquete",
   "Keep the application's version": "Conservar la versión de la aplicación",
-  "Visitors wait while it restarts.": "Los visitantes esperan mientras se reinicia.",
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Los archivos que la aplicación escriba en otro lugar se pierden. Separe los directorios con comas.",
   "For a guest without virtio drivers: SATA and e1000e.": "Para un sistema sin controladores virtio: SATA y e1000e.",
@@ -124,32 +115,24 @@ export const catalog: Catalog = {
   "Overwrite data of no known format": "Sobrescribir datos de formato desconocido",
   "Recovery codes left": "Códigos de recuperación restantes",
   "Recovery codes: each replaces the app once": "Códigos de recuperación: cada uno sustituye a la aplicación una vez",
-  "Removing it destroys its keys.": "Quitarlo destruye sus claves.",
   "Scale to fit": "Ajustar a la ventana",
   Screen: "Pantalla",
   "Send Ctrl+Alt+Del": "Enviar Ctrl+Alt+Supr",
   "Services that work: {count} of {total}.": "Servicios en funcionamiento: {count} de {total}.",
-  "Set shared addresses": "Definir direcciones compartidas",
   "Some servers have not confirmed the encryption of their traffic yet.":
     "Algunos servidores aún no han confirmado el cifrado de su tráfico.",
   "Stop encrypting": "Dejar de cifrar",
-  "Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start.":
-    "Detenga la VM para cambiar el firmware, Secure Boot, el TPM o el bus de los discos. El resto cambia en el próximo arranque.",
   "The traffic of VMs between servers is encrypted with WireGuard.":
     "El tráfico de las VM entre servidores se cifra con WireGuard.",
   "The traffic of VMs between servers is not encrypted.": "El tráfico de las VM entre servidores no se cifra.",
-  "The VM gets a CD drive at its next start.": "La VM recibe una unidad de CD en el próximo arranque.",
   "The change may have been made. You can submit this form again, unchanged.":
     "Puede que el cambio se haya realizado. Puede enviar este formulario de nuevo, sin modificarlo.",
   "The city's settings for applications were changed": "Se cambió la configuración de la ciudad para las aplicaciones",
   "The disks of one SAN are one failure domain.": "Los discos de una SAN son un único dominio de fallo.",
   "The export lacks a card's MAC address, so the card gets a new one.":
     "A la exportación le falta la dirección MAC de una tarjeta, que recibe una nueva.",
-  "The LUN is formatted if it is empty.": "El LUN se formatea si está vacío.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "La línea de tiempo lleva hasta cinco minutos de retraso. Para un momento posterior, escríbalo en el formulario.",
-  "This city requires two-factor login. Turn it on, then log out and log in with a code.":
-    "Esta ciudad exige la verificación en dos pasos. Actívela, cierre la sesión e iníciela con un código.",
   "Traffic between servers": "Tráfico entre servidores",
   "Volumes and databases without a backup outside the servers: {count}.":
     "Volúmenes y bases de datos sin copia de seguridad fuera de los servidores: {count}.",
@@ -332,8 +315,6 @@ export const catalog: Catalog = {
   Follow: "Seguir",
   "For a copy that runs beside the original.": "Para una copia que funciona junto al original.",
   "For example: {example}": "Por ejemplo: {example}",
-  "For other memory or vCPUs the members restart one at a time. The disk can only grow.":
-    "Al cambiar la memoria o las vCPU, los miembros se reinician de uno en uno. El disco solo puede crecer.",
   "Forwarded ports": "Puertos redirigidos",
   "Free addresses of the servers' network, from which floating IPs are taken.":
     "Direcciones libres de la red de los servidores, de las que salen las IP flotantes.",
@@ -345,7 +326,6 @@ export const catalog: Catalog = {
   "Give it a floating IP": "Asignarle una IP flotante",
   "Grant a role": "Asignar un rol",
   "Grant a role in a project": "Asignar un rol en un proyecto",
-  "Grant a role in the city": "Asignar un rol en la ciudad",
   Hardware: "Hardware",
   "Has to resolve to": "Debe apuntar a",
   "Health check": "Comprobación de estado",
@@ -374,12 +354,6 @@ export const catalog: Catalog = {
   "It is then reachable from outside the city.": "Así es accesible desde fuera de la ciudad.",
   "It was deleted, or you have no role in its project.": "Se eliminó, o usted no tiene un rol en su proyecto.",
   "It was in {network}.": "Estaba en {network}.",
-  "Its package and variables become a new release. Databases and shares keep their present contents.":
-    "Su paquete y sus variables pasan a ser una nueva versión. Las bases de datos y los recursos compartidos conservan su contenido actual.",
-  "Its replicas move to other disks, and its capacity is no longer offered.":
-    "Sus réplicas pasan a otros discos y su capacidad deja de ofrecerse.",
-  "Its services are unavailable until it has started again. Its disks stay.":
-    "Sus servicios no están disponibles hasta que vuelva a iniciarse. Sus discos se conservan.",
   "Join token": "Token de unión",
   Kind: "Tipo",
   Labels: "Etiquetas",
@@ -427,15 +401,9 @@ export const catalog: Catalog = {
   "Name in OpenStack": "Nombre en OpenStack",
   "Name of the new database": "Nombre de la nueva base de datos",
   "Name of the other city": "Nombre de la otra ciudad",
-  "Neither city can query the other until both sign a new treaty.":
-    "Ninguna ciudad puede consultar a la otra hasta que ambas firmen un nuevo convenio.",
   Network: "Red",
   Networks: "Redes",
-  "New connections that only this rule allows are refused.":
-    "Se rechazan las conexiones nuevas que solo permite esta regla.",
   "New database: {engine}": "Nueva base de datos: {engine}",
-  "New instances start before the old ones stop.":
-    "Las instancias nuevas se inician antes de que se detengan las antiguas.",
   "New MAC addresses": "Direcciones MAC nuevas",
   "New password": "Nueva contraseña",
   Next: "Siguiente",
@@ -466,8 +434,6 @@ export const catalog: Catalog = {
     "Una dirección delante de varias VM, con comprobaciones de estado y HTTPS.",
   "One on each line, such as team=water.": "Una por línea, como team=water.",
   "Open a SQL prompt": "Abrir una sesión SQL",
-  "Open connections are closed, and clients have to connect again.":
-    "Las conexiones abiertas se cierran y los clientes deben conectarse de nuevo.",
   Operator: "Operador",
   "Or enter this secret": "O introduzca este secreto",
   "Other cities": "Otras ciudades",
@@ -495,9 +461,6 @@ export const catalog: Catalog = {
   Private: "Privado",
   "Private networks. A project gets its first one with its first VM, application or database.":
     "Redes privadas. Un proyecto recibe la primera con su primera VM, aplicación o base de datos.",
-  "Programs that log in as this user lose their access. The user's tables stay.":
-    "Los programas que se conectan con este usuario pierden el acceso. Sus tablas se conservan.",
-  "Programs that use this token lose their access.": "Los programas que usan este token pierden el acceso.",
   Project: "Proyecto",
   Projects: "Proyectos",
   "Protect from deletion": "Proteger contra la eliminación",
@@ -528,7 +491,6 @@ export const catalog: Catalog = {
   Releases: "Versiones",
   Reload: "Actualizar",
   Remove: "Quitar",
-  "Remove a role": "Quitar un rol",
   Rename: "Cambiar el nombre",
   Replica: "Réplica",
   Replicas: "Réplicas",
@@ -645,32 +607,17 @@ export const catalog: Catalog = {
     "Las máquinas de la ciudad. Cada una ejecuta cargas de trabajo y responde a cualquier petición.",
   "The original has {size}. An operator can add that size.":
     "El original tiene {size}. Un operador puede añadir ese tamaño.",
-  "The password alone is then enough to log in.": "Entonces basta la contraseña para iniciar sesión.",
   "The platform can run this application": "La plataforma puede ejecutar esta aplicación",
   "The records of {name} are missing: it does not answer.": "Faltan los datos de {name}: no responde.",
   "The same on the command line": "Lo mismo en la línea de comandos",
-  "The server gets new workloads again.": "El servidor vuelve a recibir cargas de trabajo.",
-  "The server gets no new workloads. Those that it has keep running.":
-    "El servidor no recibe cargas de trabajo nuevas. Las que tiene siguen funcionando.",
-  "The server leaves the city for good. Data that only this server has is lost.":
-    "El servidor deja la ciudad definitivamente. Se pierden los datos que solo él tiene.",
   "The sizes that a VM can have. scpctl calls them flavors.":
     "Los tamaños que puede tener una VM. En scpctl se llaman flavors.",
-  "The snapshot becomes an image of the project.": "La instantánea pasa a ser una imagen del proyecto.",
   "The token admits one server, until {time}.": "El token admite un servidor, hasta {time}.",
   "The TPM will be new and empty. An encrypted disk will ask for its recovery key.":
     "El TPM será nuevo y estará vacío. Un disco cifrado pedirá su clave de recuperación.",
   "The trash is empty": "La papelera está vacía",
-  "The user loses the access that this role gives.": "El usuario pierde el acceso que da este rol.",
   "The user name or the password is wrong.": "El nombre de usuario o la contraseña son incorrectos.",
-  "The user's API tokens are revoked too.": "También se revocan los tokens de API del usuario.",
-  "The VM gets no more connections from this load balancer.":
-    "La VM deja de recibir conexiones de este balanceador de carga.",
-  "The VM has to be stopped.": "La VM debe estar detenida.",
-  "The VM is no longer reachable at this address.": "La VM deja de estar accesible en esta dirección.",
   "The VM is not running": "La VM no está en ejecución",
-  "The VM moves to another server while it runs. It pauses for a moment.":
-    "La VM pasa a otro servidor sin apagarse. Se detiene un instante.",
   "The whole city": "Toda la ciudad",
   Theme: "Tema",
   "There is no image yet. Upload one under Images.": "Aún no hay imágenes. Suba una en Imágenes.",
@@ -679,10 +626,6 @@ export const catalog: Catalog = {
   "This application and its database need a VM": "Esta aplicación y su base de datos necesitan una VM",
   "This application needs a VM; the platform can run its database":
     "Esta aplicación necesita una VM; la plataforma puede ejecutar su base de datos",
-  "This cannot be undone.": "Esta acción no se puede deshacer.",
-  "This creates a new database with the data of that moment. The present one stays as it is.":
-    "Esto crea una nueva base de datos con los datos de ese momento. La actual no cambia.",
-  "This creates a new release.": "Esto crea una nueva versión.",
   "This page does not exist, or your roles do not allow it.": "Esta página no existe, o sus roles no la permiten.",
   "This server does not answer.": "Este servidor no responde.",
   "This server lacks some entries. Another server may have them.":
@@ -705,7 +648,6 @@ export const catalog: Catalog = {
   Unchanged: "Sin alterar",
   Unhealthy: "Con problemas",
   Unknown: "Desconocido",
-  "Unmount it in the VM first. Its data stays.": "Desmóntelo antes en la VM. Sus datos se conservan.",
   Unreachable: "Inaccesible",
   Unused: "Sin usar",
   Up: "Activo",
@@ -725,10 +667,6 @@ export const catalog: Catalog = {
     "Máquinas virtuales. Si su servidor falla, se inician en otro.",
   Virtualisation: "Virtualización",
   Visibility: "Visibilidad",
-  "Visitors get an error page until you start it again.":
-    "Los visitantes ven una página de error hasta que la inicie de nuevo.",
-  "Visitors no longer reach the application at this address.":
-    "Los visitantes ya no llegan a la aplicación por esta dirección.",
   VM: "VM",
   VMs: "Máquinas virtuales",
   Volume: "Volumen",
@@ -742,15 +680,12 @@ export const catalog: Catalog = {
   Week: "Semana",
   "What the analysis cannot tell": "Lo que el análisis no puede determinar",
   "Where is my data": "Dónde están mis datos",
-  "While a treaty is suspended, neither city can query the other.":
-    "Mientras un convenio está suspendido, ninguna ciudad puede consultar a la otra.",
   "Who answers for the data in this city: name and address.":
     "Quién responde de los datos en esta ciudad: nombre y dirección.",
   "Who did what, and who looked at private data.": "Quién hizo qué, y quién consultó datos privados.",
   "Why is this waiting?": "¿Por qué está en espera?",
   "With a signed treaty, two cities can see each other's status and share images and applications.":
     "Con un convenio firmado, dos ciudades ven su estado y comparten imágenes y aplicaciones.",
-  "Without a router, its VMs reach only each other.": "Sin enrutador, sus VM solo se comunican entre sí.",
   "Working…": "Procesando…",
   Workloads: "Cargas de trabajo",
   "Works, with warnings": "Funciona, con avisos",

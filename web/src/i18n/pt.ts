@@ -5,8 +5,6 @@ export const catalog: Catalog = {
   "A city needs three servers to survive the loss of one.":
     "Uma cidade precisa de três servidores para resistir à perda de um.",
   "A database needs attention": "Uma base de dados requer atenção",
-  "A disabled user cannot log in, and keeps all roles.":
-    "Um utilizador desativado não pode iniciar sessão e mantém todas as funções.",
   "A disk (qcow2, raw, VMDK, VHD, VHDX, VDI) or an ISO image.":
     "Um disco (qcow2, raw, VMDK, VHD, VHDX, VDI) ou uma imagem ISO.",
   "A full backup is made daily, and changes are saved every minute. Any moment of the last seven days can be restored.":
@@ -14,7 +12,6 @@ export const catalog: Catalog = {
   "A language model wrote this translation.": "Esta tradução foi escrita por um modelo de linguagem.",
   "A lower quota stops nothing that exists already.": "Uma quota menor não interrompe nada do que já existe.",
   "A new database takes about a minute.": "Uma base de dados nova demora cerca de um minuto.",
-  "A new release starts without this variable.": "Arranca uma nova versão sem esta variável.",
   "A new size: {size}": "Um novo tamanho: {size}",
   "A policy forbids some of the data here.": "Uma política proíbe aqui alguns destes dados.",
   "A project owns workloads and data, and has its own people and quota.":
@@ -28,8 +25,6 @@ export const catalog: Catalog = {
   "A snapshot saves all disks at one instant, so that you can return to it.":
     "Um instantâneo guarda todos os discos num mesmo instante, para poder voltar a ele.",
   "A token never allows more than your own roles do.": "Um token nunca permite mais do que as suas próprias funções.",
-  "Programs that have the present password lose their access.":
-    "Os programas que têm a palavra-passe atual perdem o acesso.",
   "A VM may use these addresses besides its own. For keepalived, give the same one to two VMs.":
     "Uma VM pode usar estes endereços além dos seus. Para o keepalived, atribua o mesmo a duas VMs.",
   "A VM needs attention": "Uma VM requer atenção",
@@ -59,7 +54,6 @@ export const catalog: Catalog = {
     "Endereços pelos quais as VMs são acessíveis de fora da cidade.",
   "Adequacy decision": "Decisão de adequação",
   Administrator: "Administrador",
-  "All data on it is removed ({size}).": "Todos os seus dados são removidos ({size}).",
   "All events": "Todos os eventos",
   "All projects": "Todos os projetos",
   "Allocated capacity": "Capacidade atribuída",
@@ -85,8 +79,6 @@ export const catalog: Catalog = {
   "Ctrl+Alt+Shift leaves the screen.": "Ctrl+Alt+Shift sai do ecrã.",
   "Disk bus": "Barramento dos discos",
   Encrypt: "Cifrar",
-  "Encryption lowers the MTU of networks. Running VMs keep working.":
-    "A cifragem reduz a MTU das redes. As VMs em execução continuam a funcionar.",
   "Empty: everything that the application writes is kept. Otherwise only these directories are, separated by commas.":
     "Vazio: tudo o que a aplicação escreve é guardado. Caso contrário, só estas pastas, separadas por vírgulas.",
   "Files that it writes": "Ficheiros que escreve",
@@ -96,7 +88,6 @@ export const catalog: Catalog = {
   "Change nothing, and list the files": "Não alterar nada e listar os ficheiros",
   "Use the package's version": "Usar a versão do pacote",
   "Keep the application's version": "Manter a versão da aplicação",
-  "Visitors wait while it restarts.": "Os visitantes esperam enquanto reinicia.",
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Os ficheiros que a aplicação escrever noutro local perdem-se. Separe as pastas com vírgulas.",
   "For a guest without virtio drivers: SATA and e1000e.": "Para um sistema sem controladores virtio: SATA e e1000e.",
@@ -124,32 +115,24 @@ export const catalog: Catalog = {
   "Overwrite data of no known format": "Substituir dados de formato desconhecido",
   "Recovery codes left": "Códigos de recuperação restantes",
   "Recovery codes: each replaces the app once": "Códigos de recuperação: cada um substitui a aplicação uma vez",
-  "Removing it destroys its keys.": "Removê-lo destrói as suas chaves.",
   "Scale to fit": "Ajustar à janela",
   Screen: "Ecrã",
   "Send Ctrl+Alt+Del": "Enviar Ctrl+Alt+Del",
   "Services that work: {count} of {total}.": "Serviços a funcionar: {count} de {total}.",
-  "Set shared addresses": "Definir endereços partilhados",
   "Some servers have not confirmed the encryption of their traffic yet.":
     "Alguns servidores ainda não confirmaram a cifragem do seu tráfego.",
   "Stop encrypting": "Deixar de cifrar",
-  "Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start.":
-    "Pare a VM para alterar o firmware, o Secure Boot, o TPM ou o barramento dos discos. O resto muda no próximo arranque.",
   "The traffic of VMs between servers is encrypted with WireGuard.":
     "O tráfego das VMs entre servidores é cifrado com WireGuard.",
   "The traffic of VMs between servers is not encrypted.": "O tráfego das VMs entre servidores não é cifrado.",
-  "The VM gets a CD drive at its next start.": "A VM recebe um leitor de CD no próximo arranque.",
   "The change may have been made. You can submit this form again, unchanged.":
     "A alteração pode ter sido feita. Pode submeter este formulário de novo, sem o alterar.",
   "The city's settings for applications were changed": "As definições da cidade para aplicações foram alteradas",
   "The disks of one SAN are one failure domain.": "Os discos de uma SAN são um único domínio de falha.",
   "The export lacks a card's MAC address, so the card gets a new one.":
     "A exportação não tem o endereço MAC de uma placa, pelo que esta recebe um novo.",
-  "The LUN is formatted if it is empty.": "O LUN é formatado se estiver vazio.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "A linha do tempo tem até cinco minutos de atraso. Para um momento posterior, escreva-o no formulário.",
-  "This city requires two-factor login. Turn it on, then log out and log in with a code.":
-    "Esta cidade exige a autenticação de dois fatores. Ative-a, termine a sessão e inicie-a com um código.",
   "Traffic between servers": "Tráfego entre servidores",
   "Volumes and databases without a backup outside the servers: {count}.":
     "Volumes e bases de dados sem cópia de segurança fora dos servidores: {count}.",
@@ -331,8 +314,6 @@ export const catalog: Catalog = {
   Follow: "Acompanhar",
   "For a copy that runs beside the original.": "Para uma cópia que funciona a par do original.",
   "For example: {example}": "Por exemplo: {example}",
-  "For other memory or vCPUs the members restart one at a time. The disk can only grow.":
-    "Ao mudar a memória ou as vCPUs, os membros reiniciam um de cada vez. O disco só pode crescer.",
   "Forwarded ports": "Portas reencaminhadas",
   "Free addresses of the servers' network, from which floating IPs are taken.":
     "Endereços livres da rede dos servidores, de onde vêm os IPs flutuantes.",
@@ -344,7 +325,6 @@ export const catalog: Catalog = {
   "Give it a floating IP": "Atribuir um IP flutuante",
   "Grant a role": "Atribuir uma função",
   "Grant a role in a project": "Atribuir uma função num projeto",
-  "Grant a role in the city": "Atribuir uma função na cidade",
   Hardware: "Hardware",
   "Has to resolve to": "Tem de apontar para",
   "Health check": "Verificação de estado",
@@ -373,12 +353,6 @@ export const catalog: Catalog = {
   "It is then reachable from outside the city.": "Fica então acessível de fora da cidade.",
   "It was deleted, or you have no role in its project.": "Foi eliminado, ou não tem função no respetivo projeto.",
   "It was in {network}.": "Estava em {network}.",
-  "Its package and variables become a new release. Databases and shares keep their present contents.":
-    "O seu pacote e as suas variáveis tornam-se uma nova versão. As bases de dados e as partilhas mantêm o conteúdo atual.",
-  "Its replicas move to other disks, and its capacity is no longer offered.":
-    "As suas réplicas passam para outros discos e a sua capacidade deixa de estar disponível.",
-  "Its services are unavailable until it has started again. Its disks stay.":
-    "Os seus serviços ficam indisponíveis até voltar a arrancar. Os discos mantêm-se.",
   "Join token": "Token de adesão",
   Kind: "Tipo",
   Labels: "Etiquetas",
@@ -426,14 +400,9 @@ export const catalog: Catalog = {
   "Name in OpenStack": "Nome no OpenStack",
   "Name of the new database": "Nome da nova base de dados",
   "Name of the other city": "Nome da outra cidade",
-  "Neither city can query the other until both sign a new treaty.":
-    "Nenhuma cidade pode consultar a outra até ambas assinarem um novo acordo.",
   Network: "Rede",
   Networks: "Redes",
-  "New connections that only this rule allows are refused.":
-    "As novas ligações que só esta regra permite são recusadas.",
   "New database: {engine}": "Nova base de dados: {engine}",
-  "New instances start before the old ones stop.": "As novas instâncias arrancam antes de as antigas pararem.",
   "New MAC addresses": "Novos endereços MAC",
   "New password": "Nova palavra-passe",
   Next: "Seguinte",
@@ -464,8 +433,6 @@ export const catalog: Catalog = {
     "Um endereço à frente de várias VMs, com verificações de estado e HTTPS.",
   "One on each line, such as team=water.": "Uma por linha, como team=water.",
   "Open a SQL prompt": "Abrir uma sessão SQL",
-  "Open connections are closed, and clients have to connect again.":
-    "As ligações abertas são fechadas e os clientes têm de se ligar de novo.",
   Operator: "Operador",
   "Or enter this secret": "Ou introduza este segredo",
   "Other cities": "Outras cidades",
@@ -493,9 +460,6 @@ export const catalog: Catalog = {
   Private: "Privado",
   "Private networks. A project gets its first one with its first VM, application or database.":
     "Redes privadas. Um projeto recebe a primeira com a sua primeira VM, aplicação ou base de dados.",
-  "Programs that log in as this user lose their access. The user's tables stay.":
-    "Os programas que se ligam com este utilizador perdem o acesso. As suas tabelas mantêm-se.",
-  "Programs that use this token lose their access.": "Os programas que usam este token perdem o acesso.",
   Project: "Projeto",
   Projects: "Projetos",
   "Protect from deletion": "Proteger contra eliminação",
@@ -526,7 +490,6 @@ export const catalog: Catalog = {
   Releases: "Versões",
   Reload: "Atualizar",
   Remove: "Remover",
-  "Remove a role": "Remover uma função",
   Rename: "Mudar o nome",
   Replica: "Réplica",
   Replicas: "Réplicas",
@@ -644,32 +607,17 @@ export const catalog: Catalog = {
     "As máquinas da cidade. Cada uma executa cargas de trabalho e responde a qualquer pedido.",
   "The original has {size}. An operator can add that size.":
     "O original tem {size}. Um operador pode adicionar esse tamanho.",
-  "The password alone is then enough to log in.": "A palavra-passe passa a bastar para iniciar sessão.",
   "The platform can run this application": "A plataforma pode executar esta aplicação",
   "The records of {name} are missing: it does not answer.": "Faltam os dados de {name}: não responde.",
   "The same on the command line": "O mesmo na linha de comandos",
-  "The server gets new workloads again.": "O servidor volta a receber cargas de trabalho.",
-  "The server gets no new workloads. Those that it has keep running.":
-    "O servidor não recebe novas cargas de trabalho. As que tem continuam.",
-  "The server leaves the city for good. Data that only this server has is lost.":
-    "O servidor sai definitivamente da cidade. Os dados que só ele tem perdem-se.",
   "The sizes that a VM can have. scpctl calls them flavors.":
     "Os tamanhos que uma VM pode ter. No scpctl chamam-se flavors.",
-  "The snapshot becomes an image of the project.": "O instantâneo torna-se uma imagem do projeto.",
   "The token admits one server, until {time}.": "O token admite um servidor, até {time}.",
   "The TPM will be new and empty. An encrypted disk will ask for its recovery key.":
     "O TPM será novo e estará vazio. Um disco cifrado pedirá a sua chave de recuperação.",
   "The trash is empty": "A reciclagem está vazia",
-  "The user loses the access that this role gives.": "O utilizador perde o acesso que esta função dá.",
   "The user name or the password is wrong.": "O nome de utilizador ou a palavra-passe estão errados.",
-  "The user's API tokens are revoked too.": "Os tokens da API do utilizador também são revogados.",
-  "The VM gets no more connections from this load balancer.":
-    "A VM deixa de receber ligações deste balanceador de carga.",
-  "The VM has to be stopped.": "A VM tem de estar parada.",
-  "The VM is no longer reachable at this address.": "A VM deixa de estar acessível neste endereço.",
   "The VM is not running": "A VM não está em execução",
-  "The VM moves to another server while it runs. It pauses for a moment.":
-    "A VM passa para outro servidor sem ser desligada. Faz uma breve pausa.",
   "The whole city": "Toda a cidade",
   Theme: "Tema",
   "There is no image yet. Upload one under Images.": "Ainda não há imagens. Carregue uma em Imagens.",
@@ -678,10 +626,6 @@ export const catalog: Catalog = {
   "This application and its database need a VM": "Esta aplicação e a sua base de dados precisam de uma VM",
   "This application needs a VM; the platform can run its database":
     "Esta aplicação precisa de uma VM; a plataforma pode executar a sua base de dados",
-  "This cannot be undone.": "Esta ação é irreversível.",
-  "This creates a new database with the data of that moment. The present one stays as it is.":
-    "Isto cria uma nova base de dados com os dados desse momento. A atual não é alterada.",
-  "This creates a new release.": "Isto cria uma nova versão.",
   "This page does not exist, or your roles do not allow it.":
     "Esta página não existe, ou as suas funções não a permitem.",
   "This server does not answer.": "Este servidor não responde.",
@@ -705,7 +649,6 @@ export const catalog: Catalog = {
   Unchanged: "Inalterado",
   Unhealthy: "Com problemas",
   Unknown: "Desconhecido",
-  "Unmount it in the VM first. Its data stays.": "Desmonte-o primeiro na VM. Os dados mantêm-se.",
   Unreachable: "Inacessível",
   Unused: "Não utilizado",
   Up: "Ativo",
@@ -725,10 +668,6 @@ export const catalog: Catalog = {
     "Máquinas virtuais. Se o seu servidor falhar, arrancam noutro.",
   Virtualisation: "Virtualização",
   Visibility: "Visibilidade",
-  "Visitors get an error page until you start it again.":
-    "Os visitantes veem uma página de erro até a iniciar de novo.",
-  "Visitors no longer reach the application at this address.":
-    "Os visitantes deixam de chegar à aplicação por este endereço.",
   VM: "VM",
   VMs: "VMs",
   Volume: "Volume",
@@ -742,14 +681,11 @@ export const catalog: Catalog = {
   Week: "Semana",
   "What the analysis cannot tell": "O que a análise não consegue determinar",
   "Where is my data": "Onde estão os meus dados",
-  "While a treaty is suspended, neither city can query the other.":
-    "Enquanto um acordo está suspenso, nenhuma cidade pode consultar a outra.",
   "Who answers for the data in this city: name and address.": "Quem responde pelos dados nesta cidade: nome e morada.",
   "Who did what, and who looked at private data.": "Quem fez o quê, e quem consultou dados privados.",
   "Why is this waiting?": "Porque está à espera?",
   "With a signed treaty, two cities can see each other's status and share images and applications.":
     "Com um acordo assinado, duas cidades veem o estado uma da outra e partilham imagens e aplicações.",
-  "Without a router, its VMs reach only each other.": "Sem router, as suas VMs só comunicam entre si.",
   "Working…": "A processar…",
   Workloads: "Cargas de trabalho",
   "Works, with warnings": "Funciona, com avisos",

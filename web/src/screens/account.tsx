@@ -4,7 +4,7 @@ import { call, send } from "../api/client";
 import { useLoad } from "../api/hooks";
 import type { Api } from "../api/types";
 import { option } from "../forms/command";
-import { showSecret } from "../forms/common";
+import { labelling, showSecret } from "../forms/common";
 import { action, checkboxField, DAYS, destructive, fromUnit, nameField, orNone, thenOpen } from "../forms/model";
 import { t } from "../i18n";
 import { word } from "../i18n/words";
@@ -172,7 +172,7 @@ export const tokens = screenOf<Token>({
   about: "Access for programs, such as a deployment pipeline or monitoring.",
   owner: "city",
   create: () => [createToken(), projects().length > 0 && configureOpenStack()],
-  actions: (it) => [resume(it), revoke(it)],
+  actions: (it) => [resume(it), manages(it) && labelling({ path: "api-tokens", noun: "token" }, it), revoke(it)],
   columns: () => [
     [t("User"), (it) => it.user.name],
     [t("Limits"), (it) => (it.suspended ? t("Suspended") : limits(it))],

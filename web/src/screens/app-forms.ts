@@ -19,7 +19,7 @@ import { operation, report } from "../forms/operation";
 import { listField, switchField, textField } from "../forms/settings";
 import { t } from "../i18n";
 import { href } from "../route";
-import { type Access, accessFields, accessOptions, accessRule, accessValues, ruleFault } from "./app/access";
+import { type Access, accessFields, accessOptions, accessRule, accessValues } from "./app/access";
 
 export const APPS: Place = { path: "apps", noun: "app" };
 
@@ -127,15 +127,11 @@ export const restrict = (app: App) =>
     manual: "operating/staff-only",
     read: pathOf(APPS, app),
     fields: (now) => accessFields(now.staff_only),
-    warning: (it) => ruleFault({ ...accessValues(), ...it }),
     command(changed, now) {
       const all = { ...accessValues(now.staff_only), ...changed };
       return on("app set", app, !!now.staff_only && "--no-staff-only", all.access === "staff" && accessOptions(all));
     },
-    requests(_changed, _now, shown) {
-      const all = { ...accessValues(), ...shown };
-      return !ruleFault(all) && changeApp(app, { staff_only: accessRule(all) });
-    },
+    requests: (_changed, _now, shown) => changeApp(app, { staff_only: accessRule({ ...accessValues(), ...shown }) }),
   });
 
 function simple(app: App, label: string, verb: string, body: Api["AppChange"]) {

@@ -54,8 +54,8 @@ export const removeRule = (group: Named, rule: Api["SecurityRule"]) =>
     changeGroup(group, { remove: [rule] }),
   );
 
-export const ruleColumns = (): Column<Api["SecurityRule"]>[] => [
+export const ruleColumns = (peer = t("From")): Column<Api["SecurityRule"]>[] => [
   [t("Protocol"), (it) => (it.allow === "any" ? t("All") : it.allow.split(":")[0]?.toUpperCase())],
   [t("Ports"), (it) => it.allow.split(":")[1]],
-  [t("From"), (it) => it.from ?? t("Anywhere")],
+  [peer, (it) => it.from ?? t("Anywhere")],
 ];

@@ -6,10 +6,10 @@ import { inProject, on, option } from "../forms/command";
 import { deletion, type Place, pathOf } from "../forms/common";
 import { editing } from "../forms/edit";
 import { action, nameField, objectField, orNone, projectField, thenOpen } from "../forms/model";
-import { listField, switchField } from "../forms/settings";
+import { listField, switchField, textField } from "../forms/settings";
 import { t } from "../i18n";
 import { screenOf } from "../ui/kind";
-import { ListPanel } from "../ui/Panel";
+import { ListPanel, removing } from "../ui/Panel";
 import { Codes, Link } from "../ui/parts";
 import {
   allowOption,
@@ -20,6 +20,7 @@ import {
   ruleFields,
   rulesField,
   rulesOf,
+  trafficFields,
   trafficOf,
 } from "./firewall-rules";
 import { Forwards } from "./forwards";
@@ -80,6 +81,38 @@ function Rules({ item }: { item: Group }) {
   );
 }
 
+function EgressRules({ item }: { item: Group }) {
+  const command = (verb: string, traffic: string[], peer?: string | null) =>
+    on(`security-group ${verb}`, item, traffic, "--egress", option("--to", peer));
+  const add = action(t("Add an outgoing rule"), () => ({
+    title: `${t("Add an outgoing rule")}: ${item.name}`,
+    fields: { ...trafficFields(), peer: { ...textField(t("To")), placeholder: t("Anywhere") } },
+    command: (it) => command("allow", trafficOf(it), it.peer),
+    requests: (it) =>
+      changeGroup(item, {
+        add_rules: trafficOf(it).map((allow) => ({ egress: true, allow, peer: it.peer || undefined })),
+      }),
+  }));
+  const remove = ({ allow, from: peer }: Api["SecurityRule"]) =>
+    removing(
+      allow,
+      command("revoke", [allow], peer),
+      changeGroup(item, { remove_rules: [{ egress: true, allow, peer }] }),
+    );
+  // The API lists a rule once for each address family.
+  const rules = (item.all_rules ?? []).filter((it) => it.egress);
+  const rows = new Map(rules.map(({ allow, peer }) => [`${allow} ${peer}`, { allow, from: peer }]));
+  return (
+    <ListPanel<Api["SecurityRule"]>
+      title={t("Allowed outgoing traffic")}
+      actions={[may.change(item) && add]}
+      from={{ data: [...rows.values()] }}
+      columns={ruleColumns(t("To"))}
+      rowActions={may.change(item) && ((it) => [remove(it)])}
+    />
+  );
+}
+
 export const securityGroups = screenOf<Group>({
   ...GROUPS,
   title: "Security groups",
@@ -95,7 +128,12 @@ export const securityGroups = screenOf<Group>({
     [t("Members reach each other"), it.admits_members ? t("Yes") : t("No")],
     [t("Ports"), it.ports],
   ],
-  Summary: Rules,
+  Summary: ({ item }) => (
+    <>
+      <Rules item={item} />
+      <EgressRules item={item} />
+    </>
+  ),
 });
 
 const createFloatingIp = () =>

@@ -226,6 +226,7 @@ const rebuild = (vm: Vm) =>
   destructive(t("Rebuild from an image"), () => ({
     title: `${t("Rebuild from an image")}: ${vm.name}`,
     fields: { image: { ...imageField("disks", vm.project.id), initial: vm.image.name } },
+    confirm: () => vm.name,
     command: ({ image }) => on("vm rebuild", vm, option("--image", image)),
     requests: ({ image }) => act(vm, { action: "rebuild", image }),
   }));
@@ -350,6 +351,7 @@ export const revert = (vm: Vm, snapshot: Api["VmSnapshot"]) =>
   snapshot.complete &&
   destructive(t("Revert"), () => ({
     title: `${t("Revert")}: ${vm.name}`,
+    confirm: () => vm.name,
     command: () => on("vm revert", vm, snapshot.name),
     requests: () => call("POST", `${pathOf(VMS, vm)}/revert`, { snapshot: snapshot.name } satisfies Api["VmRevert"]),
   }));

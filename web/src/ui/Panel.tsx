@@ -47,15 +47,6 @@ export const useMatching = <T,>(path: string, matches: (item: T) => boolean) =>
 export const removing = (name: string, command: Words | false, calls: Calls) =>
   destructive(t("Remove"), () => ({ title: `${t("Remove")}: ${name}`, command: () => command, requests: () => calls }));
 
-/** @deprecated Use `removing`. */
-export const removal = (name: string, loses: string, command: Words | false, run: () => Promise<unknown>) =>
-  destructive(t("Remove"), () => ({
-    title: `${t("Remove")}: ${name}`,
-    loses: () => loses,
-    command: () => command,
-    run,
-  }));
-
 /** The result of a test. */
 export const TestResult = ({ failure, success }: { failure?: string | null; success: string }) =>
   failure ? (

@@ -145,6 +145,10 @@ async function openShell(admin) {
 
 async function restrictToStaff(admin) {
   await openTab(admin, "apps", "shop", "Routes");
+  await admin.press("Change the access");
+  await admin.fill({ "Who may open it": "staff" });
+  await admin.dialog.locator(".field:has([name=groups]:invalid) .field-error").waitFor();
+  await admin.closeForm();
   await admin.submit("Change the access", { "Who may open it": "staff", "Office networks": "192.0.2.0/24" });
   await until("others are refused", async () =>
     /403/.test(await fetchPage("shop", "", "-o /dev/null -w '%{http_code}'")),

@@ -37,26 +37,6 @@ export const texts = {
     "Una dirección nueva debe llevar a las mismas copias.",
     "Μια νέα διεύθυνση πρέπει να οδηγεί στα ίδια αντίγραφα.",
   ],
-  "A new release starts without access to this data. The data stays.": [
-    "É iniciada uma nova versão sem acesso a estes dados. Os dados mantêm-se.",
-    "Se inicia una nueva versión sin acceso a estos datos. Los datos se conservan.",
-    "Ξεκινά νέα έκδοση χωρίς πρόσβαση σε αυτά τα δεδομένα. Τα δεδομένα παραμένουν.",
-  ],
-  "A restore never overwrites data. A copy gets no public addresses and no cron jobs; a copied VM stays stopped.": [
-    "Um restauro nunca substitui dados. Uma cópia não recebe endereços públicos nem tarefas cron; uma VM copiada fica parada.",
-    "Una restauración nunca sobrescribe datos. Una copia no recibe direcciones públicas ni tareas cron; una VM copiada queda detenida.",
-    "Η επαναφορά δεν αντικαθιστά ποτέ δεδομένα. Ένα αντίγραφο δεν παίρνει δημόσιες διευθύνσεις ή εργασίες cron, και το αντίγραφο μιας VM μένει σταματημένο.",
-  ],
-  "A shorter retention deletes older backups. Empty credentials stay as they are.": [
-    "Uma retenção mais curta elimina as cópias mais antigas. As credenciais deixadas em branco mantêm-se.",
-    "Una retención más corta elimina las copias más antiguas. Las credenciales en blanco no cambian.",
-    "Μικρότερη διατήρηση διαγράφει τα παλαιότερα αντίγραφα. Όσα διαπιστευτήρια μείνουν κενά δεν αλλάζουν.",
-  ],
-  "A suspended target is only read: no backups are made or deleted.": [
-    "Um destino suspenso é apenas lido: não são feitas nem eliminadas cópias.",
-    "Un destino suspendido solo se lee: no se hacen ni se eliminan copias.",
-    "Ένας προορισμός σε αναστολή μόνο διαβάζεται: δεν δημιουργούνται ούτε διαγράφονται αντίγραφα.",
-  ],
   "Accept a dump without its usual last lines": [
     "Aceitar um dump sem as linhas finais habituais",
     "Aceptar un volcado sin sus líneas finales habituales",
@@ -76,23 +56,8 @@ export const texts = {
     "Los demás archivos que escribe la aplicación se guardan en el recurso compartido {name}.",
     "Τα υπόλοιπα αρχεία που γράφει η εφαρμογή φυλάσσονται στον κοινόχρηστο χώρο {name}.",
   ],
-  "All projects are backed up there, encrypted. The first run starts now.": [
-    "Todos os projetos são copiados para lá, cifrados. A primeira execução começa agora.",
-    "Todos los proyectos se copian allí, cifrados. La primera ejecución empieza ahora.",
-    "Όλα τα έργα αντιγράφονται εκεί, κρυπτογραφημένα. Η πρώτη εκτέλεση ξεκινά τώρα.",
-  ],
   "All restore points": ["Todos os pontos de restauro", "Todos los puntos de restauración", "Όλα τα σημεία επαναφοράς"],
   "All services": ["Todos os serviços", "Todos los servicios", "Όλες οι υπηρεσίες"],
-  "All services keep running.": [
-    "Todos os serviços continuam a funcionar.",
-    "Todos los servicios siguen funcionando.",
-    "Όλες οι υπηρεσίες συνεχίζουν να λειτουργούν.",
-  ],
-  "All services of the application restart.": [
-    "Todos os serviços da aplicação reiniciam.",
-    "Todos los servicios de la aplicación se reinician.",
-    "Όλες οι υπηρεσίες της εφαρμογής επανεκκινούνται.",
-  ],
   "An intruder could delete it": [
     "Um intruso pode eliminá-lo",
     "Un intruso podría eliminarlo",
@@ -140,11 +105,6 @@ export const texts = {
   ],
   "Delete the backups": ["Eliminar as cópias", "Eliminar las copias", "Διαγραφή αντιγράφων"],
   "Delete the dump": ["Eliminar o dump", "Eliminar el volcado", "Διαγραφή dump"],
-  "Deleted backups that the storage still retains become available again.": [
-    "As cópias eliminadas que o armazenamento ainda retém voltam a estar disponíveis.",
-    "Las copias eliminadas que el almacenamiento aún retiene vuelven a estar disponibles.",
-    "Τα διαγραμμένα αντίγραφα που διατηρεί ακόμη η αποθήκευση γίνονται ξανά διαθέσιμα.",
-  ],
   "Directory groups": ["Grupos do diretório", "Grupos del directorio", "Ομάδες καταλόγου"],
   Disconnect: ["Desligar", "Desconectar", "Αποσύνδεση"],
   Download: ["Transferir", "Descargar", "Λήψη"],
@@ -184,18 +144,8 @@ export const texts = {
     "Vacío: todo el recurso compartido.",
     "Κενό: όλος ο κοινόχρηστος χώρος.",
   ],
-  "Every VM and application in its network can then read and write all of its files.": [
-    "Todas as VMs e aplicações da sua rede passam a poder ler e escrever todos os seus ficheiros.",
-    "Todas las VM y aplicaciones de su red podrán leer y escribir todos sus archivos.",
-    "Κάθε VM και εφαρμογή του δικτύου του θα μπορεί να διαβάζει και να γράφει όλα τα αρχεία του.",
-  ],
   "Every {time}": ["A cada {time}", "Cada {time}", "Κάθε {time}"],
   Everybody: ["Todos", "Todo el mundo", "Όλοι"],
-  "Everything written after {time} is discarded, and remains only in the backups.": [
-    "Tudo o que foi escrito depois de {time} é descartado e fica apenas nas cópias de segurança.",
-    "Todo lo escrito después del {time} se descarta y queda solo en las copias de seguridad.",
-    "Ό,τι γράφτηκε μετά τις {time} απορρίπτεται και μένει μόνο στα αντίγραφα ασφαλείας.",
-  ],
   "Export a dump": ["Exportar um dump", "Exportar un volcado", "Εξαγωγή dump"],
   Extensions: ["Extensões", "Extensiones", "Επεκτάσεις"],
   Files: ["Ficheiros", "Archivos", "Αρχεία"],
@@ -228,21 +178,6 @@ export const texts = {
     "Precisa de um acordo que permita cópias e tem de disponibilizar espaço para elas.",
     "Necesita un convenio que permita copias y debe ofrecer espacio para ellas.",
     "Χρειάζεται συμφωνία που επιτρέπει αντίγραφα και πρέπει να διαθέτει χώρο γι' αυτά.",
-  ],
-  "It returns without its database, which was deleted permanently.": [
-    "Regressa sem a sua base de dados, que foi eliminada definitivamente.",
-    "Vuelve sin su base de datos, que se eliminó definitivamente.",
-    "Επιστρέφει χωρίς τη βάση δεδομένων της, που διαγράφηκε οριστικά.",
-  ],
-  "It returns with an empty share, because its own was deleted permanently.": [
-    "Regressa com uma partilha vazia, porque a sua foi eliminada definitivamente.",
-    "Vuelve con un recurso compartido vacío, porque el suyo se eliminó definitivamente.",
-    "Επιστρέφει με κενό κοινόχρηστο χώρο, επειδή ο δικός της διαγράφηκε οριστικά.",
-  ],
-  "Its backups are deleted in all targets, with those of its deleted databases and shares.": [
-    "As suas cópias são eliminadas em todos os destinos, com as das suas bases de dados e partilhas eliminadas.",
-    "Sus copias se eliminan en todos los destinos, junto con las de sus bases de datos y recursos compartidos eliminados.",
-    "Τα αντίγραφά του διαγράφονται σε όλους τους προορισμούς, μαζί με εκείνα των διαγραμμένων βάσεων και κοινόχρηστων χώρων του.",
   ],
   "Keep this password and the recovery code outside the server room. With the password, restic reads all backups.": [
     "Guarde esta palavra-passe e o código de recuperação fora da sala dos servidores. Com a palavra-passe, o restic lê todas as cópias.",
@@ -318,11 +253,6 @@ export const texts = {
     "Só para um registo privado. As versões seguintes mantêm as credenciais.",
     "Solo para un registro privado. Las versiones posteriores conservan las credenciales.",
     "Μόνο για ιδιωτικό μητρώο. Οι επόμενες εκδόσεις διατηρούν τα διαπιστευτήρια.",
-  ],
-  "Only the applications that use it can then reach it. VMs that have mounted it lose access.": [
-    "Só as aplicações que a usam passam a ter acesso. As VMs que a montaram perdem-no.",
-    "Solo las aplicaciones que lo usan tendrán acceso. Las VM que lo han montado lo pierden.",
-    "Πρόσβαση θα έχουν μόνο οι εφαρμογές που τον χρησιμοποιούν. Οι VM που τον έχουν προσαρτήσει τη χάνουν.",
   ],
   "Open a shell": ["Abrir um terminal", "Abrir un terminal", "Άνοιγμα τερματικού"],
   "Open the path": ["Abrir o caminho", "Abrir la ruta", "Άνοιγμα διαδρομής"],
@@ -408,12 +338,6 @@ export const texts = {
     "La CA debe ser un certificado en PEM, sin clave privada.",
     "Η CA πρέπει να είναι πιστοποιητικό PEM, χωρίς ιδιωτικό κλειδί.",
   ],
-  "The application stops, and returns to its files and databases from the moment when this release was replaced. The newer data stays in a snapshot and in the former databases.":
-    [
-      "A aplicação para e volta aos ficheiros e às bases de dados do momento em que esta versão foi substituída. Os dados mais recentes ficam num instantâneo e nas bases de dados anteriores.",
-      "La aplicación se detiene y vuelve a los archivos y bases de datos del momento en que se sustituyó esta versión. Los datos más recientes quedan en una instantánea y en las bases de datos anteriores.",
-      "Η εφαρμογή σταματά και επιστρέφει στα αρχεία και τις βάσεις της στιγμής που αντικαταστάθηκε αυτή η έκδοση. Τα νεότερα δεδομένα μένουν σε στιγμιότυπο και στις προηγούμενες βάσεις.",
-    ],
   "The audit log records this.": [
     "Isto fica no registo de auditoria.",
     "Esto queda en el registro de auditoría.",
@@ -423,16 +347,6 @@ export const texts = {
     "A cópia de segurança pode ser restaurada.",
     "La copia de seguridad se puede restaurar.",
     "Το αντίγραφο μπορεί να επαναφερθεί.",
-  ],
-  "The city no longer backs up to this target, or restores from it. Its backups stay there, and no longer expire.": [
-    "A cidade deixa de copiar para este destino e de restaurar a partir dele. As cópias ficam lá e deixam de expirar.",
-    "La ciudad deja de copiar a este destino y de restaurar desde él. Las copias se quedan allí y ya no caducan.",
-    "Η πόλη παύει να αντιγράφει σε αυτόν τον προορισμό και να επαναφέρει από αυτόν. Τα αντίγραφα μένουν εκεί και δεν λήγουν πλέον.",
-  ],
-  "The command ends without finishing its work.": [
-    "O comando termina sem concluir o trabalho.",
-    "El comando termina sin completar su trabajo.",
-    "Η εντολή τερματίζεται χωρίς να ολοκληρωθεί.",
   ],
   "The data is restored, and the release is starting.": [
     "Os dados foram restaurados e a versão está a iniciar.",
@@ -444,27 +358,12 @@ export const texts = {
     "La base de datos sigue funcionando. Solo usted puede descargar el volcado, durante un día como máximo.",
     "Η βάση συνεχίζει να λειτουργεί. Μόνο εσείς μπορείτε να κατεβάσετε το dump, για έως μία ημέρα.",
   ],
-  "The dump can no longer be downloaded. The database is not changed.": [
-    "O dump deixa de poder ser transferido. A base de dados não é alterada.",
-    "El volcado ya no se podrá descargar. La base de datos no cambia.",
-    "Το dump δεν θα είναι πλέον διαθέσιμο. Η βάση δεν αλλάζει.",
-  ],
   "The dump is imported.": ["O dump foi importado.", "El volcado se ha importado.", "Το dump εισήχθη."],
   "The dump is ready.": ["O dump está pronto.", "El volcado está listo.", "Το dump είναι έτοιμο."],
-  "The extension stays where it is installed.": [
-    "A extensão mantém-se onde está instalada.",
-    "La extensión se conserva donde está instalada.",
-    "Η επέκταση παραμένει όπου είναι εγκατεστημένη.",
-  ],
   "The location does not answer. Nothing was changed.": [
     "A localização não responde. Nada foi alterado.",
     "La ubicación no responde. No se ha cambiado nada.",
     "Η τοποθεσία δεν απαντά. Δεν άλλαξε τίποτα.",
-  ],
-  "The newest backup is restored into an isolated network and tested. That copy is then removed.": [
-    "A cópia mais recente é restaurada numa rede isolada e testada. O restauro é depois removido.",
-    "La copia más reciente se restaura en una red aislada y se prueba. Después se elimina lo restaurado.",
-    "Το νεότερο αντίγραφο επαναφέρεται σε απομονωμένο δίκτυο και δοκιμάζεται. Έπειτα η δοκιμή αφαιρείται.",
   ],
   "The original, if it is deleted or its data is lost": [
     "O original, se foi eliminado ou perdeu os dados",
@@ -492,23 +391,12 @@ export const texts = {
     "La transferencia se ha interrumpido. Inténtelo de nuevo.",
     "Η μεταφορά διακόπηκε. Δοκιμάστε ξανά.",
   ],
-  "The upgrade is rehearsed on a copy first. The database is then unavailable while it is converted. You can revert for seven days.":
-    [
-      "A atualização é primeiro ensaiada numa cópia. A base de dados fica depois indisponível durante a conversão. Pode reverter durante sete dias.",
-      "La actualización se ensaya primero en una copia. Después, la base de datos no está disponible durante la conversión. Puede revertirla durante siete días.",
-      "Η αναβάθμιση δοκιμάζεται πρώτα σε αντίγραφο. Έπειτα η βάση δεν είναι διαθέσιμη όσο μετατρέπεται. Μπορείτε να την αναιρέσετε για επτά ημέρες.",
-    ],
   "This directory does not exist, or cannot be read.": [
     "Esta pasta não existe ou não pode ser lida.",
     "Este directorio no existe o no se puede leer.",
     "Ο κατάλογος δεν υπάρχει ή δεν μπορεί να διαβαστεί.",
   ],
   "This directory is empty.": ["Esta pasta está vazia.", "Este directorio está vacío.", "Ο κατάλογος είναι κενός."],
-  "This job no longer runs.": [
-    "Esta tarefa deixa de ser executada.",
-    "Esta tarea deja de ejecutarse.",
-    "Η εργασία δεν θα εκτελείται πλέον.",
-  ],
   "This path is on no share, so the file would be lost.": [
     "Este caminho não está numa partilha, pelo que o ficheiro se perderia.",
     "Esta ruta no está en un recurso compartido, así que el archivo se perdería.",

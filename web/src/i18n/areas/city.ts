@@ -7,29 +7,11 @@ export const texts = {
     "Actualizar todos los servidores",
     "Ενημέρωση όλων των διακομιστών",
   ],
-  "Each server in turn hands over its services, installs updates, and restarts if needed. Services that cannot move are interrupted.":
-    [
-      "Um de cada vez, os servidores transferem os seus serviços, instalam as atualizações e reiniciam se necessário. Os serviços que não podem ser movidos são interrompidos.",
-      "Uno tras otro, los servidores traspasan sus servicios, instalan las actualizaciones y se reinician si es necesario. Los servicios que no pueden moverse se interrumpen.",
-      "Κάθε διακομιστής με τη σειρά μεταφέρει τις υπηρεσίες του, εγκαθιστά τις ενημερώσεις και επανεκκινεί αν χρειάζεται. Οι υπηρεσίες που δεν μπορούν να μετακινηθούν διακόπτονται.",
-    ],
-  "A running VM gets its new processors and memory at its next start. If the size has a larger disk, the disk grows immediately, and can never shrink again.":
-    [
-      "Uma VM em execução recebe os novos processadores e a nova memória no próximo arranque. Se o tamanho tiver um disco maior, o disco cresce de imediato e nunca mais pode diminuir.",
-      "Una VM en ejecución recibe sus nuevos procesadores y memoria en el próximo inicio. Si el tamaño tiene un disco mayor, el disco crece de inmediato y ya no puede reducirse.",
-      "Μια VM που εκτελείται αποκτά τους νέους επεξεργαστές και τη νέα μνήμη στην επόμενη εκκίνηση. Αν το μέγεθος έχει μεγαλύτερο δίσκο, ο δίσκος μεγαλώνει αμέσως και δεν μπορεί ποτέ να μικρύνει.",
-    ],
   "From the trash, which has newer data": [
     "A partir da reciclagem, que tem dados mais recentes",
     "Desde la papelera, que tiene datos más recientes",
     "Από τον κάδο, που έχει νεότερα δεδομένα",
   ],
-  "Its disks return to {time}. Their present contents become a snapshot, which lasts as long as an entry of the project's trash.":
-    [
-      "Os seus discos voltam a {time}. O conteúdo atual passa a ser um instantâneo, que dura tanto como uma entrada da reciclagem do projeto.",
-      "Sus discos vuelven a {time}. Su contenido actual pasa a ser una instantánea, que dura tanto como una entrada de la papelera del proyecto.",
-      "Οι δίσκοι της επιστρέφουν στις {time}. Τα τρέχοντα περιεχόμενά τους γίνονται στιγμιότυπο, που διαρκεί όσο μια εγγραφή στον κάδο του έργου.",
-    ],
   "Only check for updates": [
     "Apenas procurar atualizações",
     "Solo buscar actualizaciones",
@@ -59,13 +41,6 @@ export const texts = {
     "Αλλαγή του ποιος μπορεί να συνδεθεί",
   ],
   "Allowed initiators": ["Iniciadores permitidos", "Iniciadores permitidos", "Επιτρεπόμενοι εκκινητές"],
-  "Show the password": ["Mostrar a palavra-passe", "Mostrar la contraseña", "Εμφάνιση κωδικού"],
-  Edit: ["Editar", "Editar", "Επεξεργασία"],
-  "Its connections are cut.": [
-    "As suas ligações são cortadas.",
-    "Sus conexiones se cortan.",
-    "Οι συνδέσεις διακόπτονται.",
-  ],
   "Export by iSCSI": ["Exportar por iSCSI", "Exportar por iSCSI", "Εξαγωγή μέσω iSCSI"],
   "A machine outside the city can use this volume as its disk.": [
     "Uma máquina fora da cidade pode usar este volume como disco.",
@@ -90,11 +65,6 @@ export const texts = {
     "Declara que esta cópia já não existe. A cidade não apaga nada.",
     "Usted declara que esta copia ya no existe. La ciudad no borra nada.",
     "Βεβαιώνετε ότι αυτό το αντίγραφο δεν υπάρχει πια. Η πόλη δεν διαγράφει τίποτα.",
-  ],
-  "All projects can then read its data.": [
-    "Todos os projetos passam a poder ler os seus dados.",
-    "Todos los proyectos podrán leer sus datos.",
-    "Όλα τα έργα θα μπορούν να διαβάζουν τα δεδομένα της.",
   ],
   "The VM is restored without these volumes: {names}": [
     "A VM foi restaurada sem estes volumes: {names}",
@@ -154,11 +124,6 @@ export const texts = {
     "Estos servidores no han respondido: {names}",
     "Αυτοί οι διακομιστές δεν απάντησαν: {names}",
   ],
-  "Applications can no longer send mail.": [
-    "As aplicações deixam de poder enviar e-mail.",
-    "Las aplicaciones ya no podrán enviar correo.",
-    "Οι εφαρμογές δεν θα μπορούν πια να στέλνουν email.",
-  ],
   "It delivers alerts and the mail of applications. To check it, send a test message under Alerts.": [
     "Entrega os alertas e o e-mail das aplicações. Para o verificar, envie uma mensagem de teste em Alertas.",
     "Entrega las alertas y el correo de las aplicaciones. Para comprobarlo, envíe un mensaje de prueba en Alertas.",
@@ -179,11 +144,6 @@ export const texts = {
     "A mensagem foi aceite. Confirme que chega.",
     "El mensaje se ha aceptado. Compruebe que llega.",
     "Το μήνυμα έγινε δεκτό. Ελέγξτε ότι έφτασε.",
-  ],
-  "This address receives no more warnings.": [
-    "Este endereço deixa de receber avisos.",
-    "Esta dirección dejará de recibir avisos.",
-    "Αυτή η διεύθυνση δεν θα λαμβάνει πια προειδοποιήσεις.",
   ],
   "Without a mail relay, every server needs a working sendmail.": [
     "Sem servidor de e-mail, cada servidor precisa de um sendmail funcional.",
@@ -224,11 +184,6 @@ export const texts = {
     "Με την αποθήκευση αποδέχεστε τους όρους της αρχής πιστοποίησης.",
   ],
   "Assign a name": ["Atribuir um nome", "Asignar un nombre", "Ανάθεση ονόματος"],
-  "Certificates that depend on this setting are no longer renewed.": [
-    "Os certificados que dependem desta definição deixam de ser renovados.",
-    "Los certificados que dependen de este ajuste dejarán de renovarse.",
-    "Τα πιστοποιητικά που εξαρτώνται από αυτή τη ρύθμιση δεν θα ανανεώνονται πια.",
-  ],
   "With ACME, the city orders and renews certificates automatically.": [
     "Com ACME, a cidade pede e renova certificados automaticamente.",
     "Con ACME, la ciudad solicita y renueva certificados automáticamente.",
@@ -289,11 +244,6 @@ export const texts = {
   ],
   Hours: ["Horas", "Horas", "Ώρες"],
   "Shut down the city": ["Encerrar a cidade", "Apagar la ciudad", "Τερματισμός της πόλης"],
-  "All services stop, and all servers power off. The console cannot switch them on again.": [
-    "Todos os serviços param e todos os servidores se desligam. A consola não os pode voltar a ligar.",
-    "Todos los servicios se detienen y todos los servidores se apagan. La consola no puede volver a encenderlos.",
-    "Όλες οι υπηρεσίες σταματούν και όλοι οι διακομιστές σβήνουν. Η κονσόλα δεν μπορεί να τους ανάψει ξανά.",
-  ],
   "All servers are shutting down.": [
     "Todos os servidores estão a encerrar.",
     "Todos los servidores se están apagando.",
@@ -331,20 +281,10 @@ export const texts = {
     "Definir el certificado de la consola",
     "Ορισμός πιστοποιητικού κονσόλας",
   ],
-  "The city's own CA takes over, and browsers show a warning.": [
-    "Passa a ser usada a AC da cidade, e os navegadores mostram um aviso.",
-    "Se usará la CA de la ciudad, y los navegadores mostrarán un aviso.",
-    "Αναλαμβάνει η αρχή πιστοποίησης της πόλης και οι φυλλομετρητές εμφανίζουν προειδοποίηση.",
-  ],
   Console: ["Consola", "Consola", "Κονσόλα"],
   "The city's own CA": ["A AC da cidade", "La CA de la ciudad", "Η αρχή πιστοποίησης της πόλης"],
   Issuer: ["Emissor", "Emisor", "Εκδότης"],
   "Set the domain": ["Definir o domínio", "Definir el dominio", "Ορισμός τομέα"],
-  "A new domain changes the address of every application, and needs a new wildcard certificate.": [
-    "Um novo domínio altera o endereço de todas as aplicações e requer um novo certificado wildcard.",
-    "Un dominio nuevo cambia la dirección de todas las aplicaciones y requiere un nuevo certificado comodín.",
-    "Ένας νέος τομέας αλλάζει τη διεύθυνση κάθε εφαρμογής και χρειάζεται νέο πιστοποιητικό wildcard.",
-  ],
   Domain: ["Domínio", "Dominio", "Τομέας"],
   "An address of an external network, or auto. Empty: the servers' own addresses.": [
     "Um endereço de uma rede externa, ou auto. Vazio: os endereços dos servidores.",
@@ -406,11 +346,6 @@ export const texts = {
     "Εμφανίζει και τις ομάδες και τους ρόλους αυτού του ατόμου.",
   ],
   "The test has passed.": ["O teste foi bem-sucedido.", "La prueba se ha superado.", "Η δοκιμή πέτυχε."],
-  "Its users are disabled, and lose their sessions and API tokens.": [
-    "Os seus utilizadores são desativados e perdem as sessões e os tokens de API.",
-    "Sus usuarios se desactivan y pierden sus sesiones y tokens de API.",
-    "Οι χρήστες του απενεργοποιούνται και χάνουν τις συνεδρίες και τα διακριτικά API τους.",
-  ],
   Directory: ["Diretório", "Directorio", "Κατάλογος χρηστών"],
   "People log in with their accounts in Active Directory, LDAP or an OpenID provider.": [
     "As pessoas iniciam sessão com as suas contas do Active Directory, de LDAP ou de um fornecedor OpenID.",
@@ -450,18 +385,7 @@ export const texts = {
   ],
   "CA certificate": ["Certificado da AC", "Certificado de la CA", "Πιστοποιητικό CA"],
   "Package mirrors": ["Espelhos de pacotes", "Espejos de paquetes", "Καθρέφτες πακέτων"],
-  Settings: ["Definições", "Ajustes", "Ρυθμίσεις"],
   "Add a network card": ["Adicionar uma placa de rede", "Añadir una tarjeta de red", "Προσθήκη κάρτας δικτύου"],
-  "The VM loses this card, its addresses and its connections.": [
-    "A VM perde esta placa, os seus endereços e as suas ligações.",
-    "La VM pierde esta tarjeta, sus direcciones y sus conexiones.",
-    "Η VM χάνει αυτή την κάρτα, τις διευθύνσεις και τις συνδέσεις της.",
-  ],
-  "The rule applies only to this VM.": [
-    "A regra aplica-se apenas a esta VM.",
-    "La regla se aplica solo a esta VM.",
-    "Ο κανόνας ισχύει μόνο για αυτή τη VM.",
-  ],
   "Members of the group": ["Membros do grupo", "Miembros del grupo", "Μέλη της ομάδας"],
   Firewall: ["Firewall", "Cortafuegos", "Τείχος προστασίας"],
   "Network cards": ["Placas de rede", "Tarjetas de red", "Κάρτες δικτύου"],
@@ -505,7 +429,6 @@ export const texts = {
     "Con 0, las eliminaciones son definitivas.",
     "Με 0, οι διαγραφές είναι οριστικές.",
   ],
-  Retention: ["Retenção", "Retención", "Διατήρηση"],
   "Create a department": ["Criar um departamento", "Crear un departamento", "Δημιουργία τμήματος"],
   Departments: ["Departamentos", "Departamentos", "Τμήματα"],
   "Erase with all data": ["Apagar com todos os dados", "Borrar con todos los datos", "Διαγραφή με όλα τα δεδομένα"],
@@ -513,11 +436,6 @@ export const texts = {
   Routing: ["Encaminhamento", "Enrutamiento", "Δρομολόγηση"],
   "Name the controller": ["Indicar o responsável", "Indicar el responsable", "Ορισμός υπευθύνου επεξεργασίας"],
   "Name and postal address": ["Nome e morada", "Nombre y dirección postal", "Όνομα και ταχυδρομική διεύθυνση"],
-  "Data that may no longer be in this country is moved.": [
-    "Os dados que já não podem estar neste país são movidos.",
-    "Los datos que ya no pueden estar en este país se trasladan.",
-    "Τα δεδομένα που δεν επιτρέπεται πια να βρίσκονται σε αυτή τη χώρα μεταφέρονται.",
-  ],
   Countries: ["Países", "Países", "Χώρες"],
   "What remains of {name}": ["O que resta de {name}", "Lo que queda de {name}", "Τι απομένει από το {name}"],
   "Show an erasure": ["Mostrar um apagamento", "Mostrar un borrado", "Προβολή διαγραφής"],
@@ -547,11 +465,6 @@ export const texts = {
     "Durante una hora, sin aprobación. Se audita y se notifica.",
     "Για μία ώρα, χωρίς έγκριση. Καταγράφεται και γνωστοποιείται.",
   ],
-  "The request is rejected, or its permission ends.": [
-    "O pedido é rejeitado, ou a sua autorização termina.",
-    "La solicitud se rechaza, o su permiso termina.",
-    "Το αίτημα απορρίπτεται ή η άδειά του λήγει.",
-  ],
   Approvals: ["Aprovações", "Aprobaciones", "Εγκρίσεις"],
   "Approved by": ["Aprovado por", "Aprobado por", "Εγκρίθηκε από"],
   "Add a disk": ["Adicionar um disco", "Añadir un disco", "Προσθήκη δίσκου"],
@@ -569,20 +482,10 @@ export const texts = {
     "Για την οθόνη και τη σειριακή κονσόλα. Η εικόνα χρειάζεται cloud-init.",
   ],
   "User data": ["Dados de utilizador", "Datos de usuario", "Δεδομένα χρήστη"],
-  "As in a power cut, the VM loses what it has not written to its disks.": [
-    "Como numa falha de energia, a VM perde o que ainda não escreveu nos discos.",
-    "Como en un corte de luz, la VM pierde lo que no haya escrito en sus discos.",
-    "Όπως σε διακοπή ρεύματος, η VM χάνει ό,τι δεν έχει γράψει στους δίσκους της.",
-  ],
   "Cancel the migration": ["Cancelar a migração", "Cancelar la migración", "Ακύρωση μετακίνησης"],
   "Power off": ["Desligar à força", "Forzar el apagado", "Αναγκαστικό σβήσιμο"],
   "Force a restart": ["Forçar o reinício", "Forzar el reinicio", "Αναγκαστική επανεκκίνηση"],
   Unlock: ["Desbloquear", "Desbloquear", "Ξεκλείδωμα"],
-  "The VM can no longer return to this snapshot. Its disks stay.": [
-    "A VM deixa de poder voltar a este instantâneo. Os discos mantêm-se.",
-    "La VM ya no podrá volver a esta instantánea. Sus discos se conservan.",
-    "Η VM δεν θα μπορεί πια να επανέλθει σε αυτό το στιγμιότυπο. Οι δίσκοι της παραμένουν.",
-  ],
   "Forward a port": ["Reencaminhar uma porta", "Redirigir un puerto", "Προώθηση θύρας"],
   "External port": ["Porta externa", "Puerto externo", "Εξωτερική θύρα"],
   "Port of the VM": ["Porta da VM", "Puerto de la VM", "Θύρα της VM"],
@@ -607,11 +510,6 @@ export const texts = {
     "Το αρχείο ξεπερνά το 1 MiB.",
   ],
   Mail: ["E-mail", "Correo", "Email"],
-  "The damaged or missing data is lost for good. Restoring a backup may lose less.": [
-    "Os dados danificados ou em falta perdem-se definitivamente. Restaurar uma cópia de segurança pode perder menos.",
-    "Los datos dañados o ausentes se pierden definitivamente. Restaurar una copia de seguridad puede perder menos.",
-    "Τα κατεστραμμένα ή ελλιπή δεδομένα χάνονται οριστικά. Με επαναφορά αντιγράφου ασφαλείας ίσως χαθούν λιγότερα.",
-  ],
   "Continue with a damaged replica": [
     "Continuar com uma réplica danificada",
     "Continuar con una réplica dañada",

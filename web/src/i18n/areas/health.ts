@@ -39,7 +39,6 @@ export const texts = {
     "Απαντούν πολύ λίγοι διακομιστές",
   ],
   "In maintenance": ["Em manutenção", "En mantenimiento", "Σε συντήρηση"],
-  Settings: ["Definições", "Ajustes", "Ρυθμίσεις"],
   "Affected now": ["Afetados agora", "Afectados ahora", "Επηρεάζονται τώρα"],
   "Moved, and working again": [
     "Mudaram de servidor e já funcionam",
@@ -125,7 +124,6 @@ export const texts = {
     "Si se pierden los servidores, solo este código abre las copias.",
     "Αν χαθούν οι διακομιστές, μόνο αυτός ο κωδικός ανοίγει τα αντίγραφα.",
   ],
-  "Backup target": ["Destino de cópias", "Destino de copias", "Προορισμός αντιγράφων"],
   "Replicas do not survive a fire or an attack. Store backups outside the servers.": [
     "As réplicas não resistem a um incêndio ou ataque. Guarde cópias fora dos servidores.",
     "Las réplicas no resisten un incendio o un ataque. Guarde copias fuera de los servidores.",
@@ -134,13 +132,11 @@ export const texts = {
   "Set up backups": ["Configurar cópias", "Configurar copias", "Ρύθμιση αντιγράφων"],
   "Alert address": ["Endereço de alertas", "Dirección de alertas", "Διεύθυνση ειδοποιήσεων"],
   "Set up alerts": ["Configurar alertas", "Configurar alertas", "Ρύθμιση ειδοποιήσεων"],
-  Domain: ["Domínio", "Dominio", "Τομέας"],
   "Applications need a domain of yours, so that people can reach them.": [
     "As aplicações precisam de um domínio seu, para serem acessíveis.",
     "Las aplicaciones necesitan un dominio suyo para ser accesibles.",
     "Οι εφαρμογές χρειάζονται δικό σας τομέα για να είναι προσβάσιμες.",
   ],
-  "Set the domain": ["Definir o domínio", "Fijar el dominio", "Ορισμός τομέα"],
   "Without it, your password alone opens the whole city.": [
     "Sem isto, basta a sua palavra-passe para abrir toda a cidade.",
     "Sin ello, basta su contraseña para abrir toda la ciudad.",
@@ -195,7 +191,6 @@ export const texts = {
     "Ningún servicio se pausa ni se detiene.",
     "Καμία υπηρεσία δεν διακόπτεται ούτε σταματά.",
   ],
-  "This command prevents that": ["Este comando evita isso", "Este comando lo evita", "Αυτή η εντολή το αποτρέπει"],
   "Without this server, changes and failovers stop.": [
     "Sem este servidor, param as alterações e as recuperações.",
     "Sin este servidor, se detienen los cambios y los relevos.",
@@ -232,11 +227,6 @@ export const texts = {
     "Todos los servicios se han trasladado.",
     "Όλες οι υπηρεσίες μεταφέρθηκαν.",
   ],
-  "The server leaves the city for good. Start its maintenance first.": [
-    "O servidor sai da cidade de vez. Inicie primeiro a manutenção.",
-    "El servidor deja la ciudad para siempre. Inicie antes su mantenimiento.",
-    "Ο διακομιστής αποχωρεί οριστικά. Ξεκινήστε πρώτα συντήρηση.",
-  ],
   "If one more server fails, changes and failovers stop.": [
     "Se falhar mais um servidor, param as alterações e as recuperações.",
     "Si falla otro servidor, se detienen los cambios y los relevos.",
@@ -251,21 +241,10 @@ export const texts = {
     "Άλλοι διακομιστές έχουν τα δεδομένα όλων των τόμων, βάσεων και εικόνων του.",
   ],
   "Restart the server": ["Reiniciar o servidor", "Reiniciar el servidor", "Επανεκκίνηση διακομιστή"],
-  "The server stays in maintenance until you return it to service.": [
-    "O servidor fica em manutenção até o repor em serviço.",
-    "El servidor sigue en mantenimiento hasta que lo devuelva al servicio.",
-    "Ο διακομιστής μένει σε συντήρηση ώσπου να τον επαναφέρετε.",
-  ],
-  "Every login of this user ends, and their API tokens are suspended.": [
-    "Todas as sessões deste utilizador terminam, e os seus tokens de API são suspensos.",
-    "Se cierran todas las sesiones de este usuario y se suspenden sus tokens de API.",
-    "Όλες οι συνδέσεις του χρήστη λήγουν και τα διακριτικά API του αναστέλλονται.",
-  ],
   "The owner's password was reset. Resume the token only if the owner made it.": [
     "A palavra-passe do titular foi reposta. Retome o token apenas se o titular o criou.",
     "Se restableció la contraseña del titular. Reanude el token solo si lo creó el titular.",
     "Έγινε επαναφορά του κωδικού του κατόχου. Επανενεργοποιήστε το διακριτικό μόνο αν το δημιούργησε ο κάτοχος.",
   ],
-  Revoke: ["Revogar", "Revocar", "Ανάκληση"],
   "Unused join token": ["Token de adesão por usar", "Token de unión sin usar", "Αχρησιμοποίητο διακριτικό ένταξης"],
 } satisfies Texts;

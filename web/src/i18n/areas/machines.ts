@@ -2,6 +2,12 @@
 import type { Texts } from ".";
 
 export const texts = {
+  "Add an outgoing rule": ["Adicionar uma regra de saída", "Añadir una regla de salida", "Προσθήκη κανόνα εξόδου"],
+  "Allowed outgoing traffic": [
+    "Tráfego de saída permitido",
+    "Tráfico de salida permitido",
+    "Επιτρεπόμενη εξερχόμενη κίνηση",
+  ],
   "{present}; from its next start: {pending}": [
     "{present}; a partir do próximo arranque: {pending}",
     "{present}; desde su próximo arranque: {pending}",
@@ -47,11 +53,6 @@ export const texts = {
     "Manter cada cliente num só membro",
     "Mantener cada cliente en un solo miembro",
     "Διατήρηση κάθε πελάτη σε ένα μέλος",
-  ],
-  "Serve plain HTTP too": [
-    "Servir também HTTP simples",
-    "Servir también HTTP sin cifrar",
-    "Εξυπηρέτηση και απλού HTTP",
   ],
   "Tune the health check": [
     "Ajustar a verificação de estado",

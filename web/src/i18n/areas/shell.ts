@@ -48,7 +48,6 @@ export const texts = {
     "Aún no hay nada que elegir. Créelo primero.",
     "Δεν υπάρχει ακόμη κάτι για επιλογή. Δημιουργήστε το πρώτα.",
   ],
-  Reload: ["Recarregar", "Recargar", "Επαναφόρτωση"],
   "The manual is in English.": [
     "O manual está em inglês.",
     "El manual está en inglés.",
@@ -80,11 +79,6 @@ export const texts = {
   Operation: ["Operação", "Operación", "Εργασία"],
   Operations: ["Operações", "Operaciones", "Εργασίες"],
   "Cancel the operation": ["Cancelar a operação", "Cancelar la operación", "Ακύρωση της εργασίας"],
-  "The operation stops, and its unfinished results are removed. Data that it has already imported may remain.": [
-    "A operação para e os resultados incompletos são removidos. Os dados já importados podem permanecer.",
-    "La operación se detiene y se eliminan sus resultados incompletos. Los datos ya importados pueden permanecer.",
-    "Η εργασία σταματά και τα ημιτελή αποτελέσματα αφαιρούνται. Όσα δεδομένα έχουν ήδη εισαχθεί μπορεί να παραμείνουν.",
-  ],
   Details: ["Detalhes", "Detalles", "Λεπτομέρειες"],
   "Operations continue when you close this tab.": [
     "As operações continuam se fechar este separador.",

@@ -31,6 +31,9 @@ export function accessFields(rule?: Rule): Record<Key, Field> {
       type: "lines",
       initial: initial.groups,
       hint: t("One on each line. Visitors log in, and must be in one of them."),
+      // Two empty lists would make the site public.
+      check: (text, { networks = "" }) =>
+        groupsOf(text).length + splitList(networks).length === 0 && t("Name at least one group or network."),
     },
     networks: {
       ...shared,
@@ -54,14 +57,7 @@ export const accessOptions = ({ groups, networks }: Access): Words => [
   option("--staff-network", splitList(networks).join()),
 ];
 
-/** Two empty lists make a site public, so they are refused for staff. */
-export const ruleFault = (it: Access) =>
-  it.access === "staff" &&
-  groupsOf(it.groups).length + splitList(it.networks).length === 0 &&
-  t("Name at least one group or network.");
-
-export function accessRule(it: Access): Api["StaffOnly"] {
-  const fault = ruleFault(it);
-  if (fault) throw new Error(fault);
-  return { groups: groupsOf(it.groups), networks: splitList(it.networks) };
-}
+export const accessRule = (it: Access): Api["StaffOnly"] => ({
+  groups: groupsOf(it.groups),
+  networks: splitList(it.networks),
+});

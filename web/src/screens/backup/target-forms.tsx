@@ -1,15 +1,12 @@
 // What can be done with a backup target.
 import { may } from "../../api/access";
-import { type Call, call, get, orderedUuid, send, sendCall, sleep, url } from "../../api/client";
+import { type Call, call, get, send, sendCall, url } from "../../api/client";
 import type { Api, Page } from "../../api/types";
 import { option, type Words } from "../../forms/command";
 import { editing } from "../../forms/edit";
 import {
-  type Action,
   action,
   advanced,
-  type Context,
-  callsOf,
   checkboxField,
   destructive,
   type Field,
@@ -36,7 +33,6 @@ type Login = Values<keyof ReturnType<typeof loginFields>>;
 type Settings = Values<keyof ReturnType<typeof settingFields>>;
 
 const CLASSES = ["public", "internal", "personal", "special"] as const;
-const TEST_MS_MAX = 600_000;
 const WEEK_MINUTES = 7 * 1440;
 const pathOf = (name: string) => `/v1/backup-targets/${encodeURIComponent(name)}`;
 const scpctl = (verb: string, name: string, ...more: Words): Words => ["backup", "target", verb, name, more];
@@ -178,30 +174,11 @@ function settingOptions({ keep, every_s, at_minute, country, classes }: Api["Bac
   ];
 }
 
-/** Repeats the request while the servers test the location. */
-async function setUp(request: Call, { onProgress }: Context) {
-  const body = { ...(request.body as Api["BackupTargetSet"]), test_id: orderedUuid() };
-  for (const end = Date.now() + TEST_MS_MAX; Date.now() < end; await sleep(500)) {
-    const result = await sendCall<Api["BackupTargetResult"]>({ ...request, body });
-    if (result.target) return result;
-    onProgress(undefined, t("Testing the location…"));
-  }
-  throw new Error(t("The location does not answer. Nothing was changed."));
-}
-
-/** Sends an edit form's request with `setUp`. Even a new retention can need a test, because of an S3 lock. */
-function tested(edit: Action): Action {
-  const form = edit.form();
-  const load = form.load;
-  if (!load) return edit;
-  const loadTested = async () => {
-    const version = await load();
-    const run = (values: Values, context: Context) =>
-      Promise.all(callsOf(version.requests(values)).map((request) => setUp(request, context)));
-    return { ...version, run };
-  };
-  return { ...edit, form: () => ({ ...form, load: loadTested }) };
-}
+/** Even a new retention can need a test, because of an S3 lock. */
+const setUp = (method: "PUT" | "PATCH", name: string, body: Api["BackupTargetSet"]): Call => ({
+  ...call(method, pathOf(name), body),
+  testsLocation: true,
+});
 
 const passwordNote = (password: string) => (
   <>
@@ -215,10 +192,7 @@ const passwordNote = (password: string) => (
 );
 
 const addition = (it: Values<"name"> & Parameters<typeof urlOf>[0] & Login & Settings) =>
-  call("PUT", pathOf(it.name), {
-    address: addressOf(urlOf(it), it),
-    ...settingsOf(it),
-  } satisfies Api["BackupTargetSet"]);
+  setUp("PUT", it.name, { address: addressOf(urlOf(it), it), ...settingsOf(it) });
 
 export const addTarget = () =>
   may.administer() &&
@@ -231,11 +205,12 @@ export const addTarget = () =>
     },
     command: (it) => scpctl("add", it.name, urlOf(it), loginOptions(it), settingOptions(settingsOf(it), it.at)),
     preview: addition,
-    async run(it, context) {
+    async run(it, { onProgress }) {
       // The request would replace that target's retention with the form's defaults, and so delete backups.
       const { items } = await get<Page<Target>>("/v1/backup-targets");
       if (items.some(({ name }) => name === it.name)) throw new Error(t("{name} exists already.", { name: it.name }));
-      const { password } = await setUp(addition(it), context);
+      onProgress(undefined, t("Testing the location…"));
+      const { password } = await sendCall<Api["BackupTargetResult"]>(addition(it));
       return thenShow(password && passwordNote(password), "backups", "targets", it.name);
     },
   }));
@@ -265,20 +240,18 @@ function changeOf(changed: Partial<Edited>, now: Target) {
 }
 
 const edit = ({ name }: Target) =>
-  tested(
-    editing<Target, Edited>(t("Edit"), {
-      title: `${t("Edit")}: ${name}`,
-      intro: t("Empty credentials stay as they are."),
-      manual: "operating/backups/retention",
-      page: true,
-      read: pathOf(name),
-      // `settingsOf` takes the texts.
-      fields: (now) =>
-        Object.fromEntries(Object.entries(editFields(now)).map(([key, it]) => [key, it && { ...it, parse: String }])),
-      command: (changed, now) => scpctl("set", name, changeOf(changed, now).words),
-      requests: (changed, now) => call("PATCH", pathOf(name), changeOf(changed, now).body),
-    }),
-  );
+  editing<Target, Edited>(t("Edit"), {
+    title: `${t("Edit")}: ${name}`,
+    intro: t("Empty credentials stay as they are."),
+    manual: "operating/backups/retention",
+    page: true,
+    read: pathOf(name),
+    // `settingsOf` takes the texts.
+    fields: (now) =>
+      Object.fromEntries(Object.entries(editFields(now)).map(([key, it]) => [key, it && { ...it, parse: String }])),
+    command: (changed, now) => scpctl("set", name, changeOf(changed, now).words),
+    requests: (changed, now) => setUp("PATCH", name, changeOf(changed, now).body),
+  });
 
 function remove({ name, deleting, removal_losses: losses = [] }: Target) {
   const force = losses.length > 0 || !!deleting;

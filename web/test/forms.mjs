@@ -78,8 +78,8 @@ test("a request that tests a location is repeated with its key until the test ha
   assert.deepEqual([user.isDone, api.sent.length, api.sent[0].key], [true, 2, api.sent[1]?.key]);
 });
 
-test("a revert is sent, although each dry run gives its snapshot another name and time", async () => {
-  const kept = () => `they stay in undo-${crypto.randomUUID().slice(0, 8)} until ${new Date().toISOString()}`;
+test("a revert is sent, although each dry run gives its snapshot another time", async () => {
+  const kept = () => `they stay in a snapshot until ${new Date().toISOString()}`;
   const api = mockApi(() => ({ consequences: [{ effect: "interrupts", text: kept() }] }));
   const user = await open(plain());
   while (!user.form.preview || user.form.isUnread) await sleep(20);

@@ -144,7 +144,7 @@ async fn a_resize_grows_the_disk_immediately_and_the_rest_at_the_next_start() {
     city.post("admin", "/v1/flavors", large).await.ok();
 
     let lines = dry_run(&city, "member", "PATCH /v1/vms/web", json!({ "flavor": "large" })).await;
-    assert!(lines[0].starts_with("replaces: "), "{lines:#?}");
+    assert!(lines[0].starts_with("alters: "), "{lines:#?}");
     assert!(lines[0].ends_with("grows to 2 GiB immediately, and can never shrink again."), "{lines:#?}");
     assert_has(&lines, "changes: VM web gets its new processors and memory at its next start.");
 }

@@ -19,7 +19,7 @@ use crate::{
     consequences::{app_with_database, assert_has, dry_run, patch},
 };
 
-const EFFECTS: [&str; 5] = ["deletes", "replaces", "trashes", "interrupts", "leaves_open"];
+const EFFECTS: [&str; 6] = ["deletes", "replaces", "trashes", "interrupts", "leaves_open", "alters"];
 
 /// Each case is a request, its body, and the start of a consequence. If that consequence needs no confirmation, no
 /// other may. If it needs no typed name, no other may either.

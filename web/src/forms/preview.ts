@@ -16,7 +16,7 @@ export interface Preview {
 
 const REQUESTS_MAX = 200;
 const IRREVERSIBLE: Consequence["effect"][] = ["deletes", "replaces"];
-const GRAVE: Consequence["effect"][] = [...IRREVERSIBLE, "trashes", "interrupts", "leaves_open"];
+const GRAVE: Consequence["effect"][] = [...IRREVERSIBLE, "trashes", "interrupts", "leaves_open", "alters"];
 
 export const isGrave = ({ effect }: Consequence) => GRAVE.includes(effect);
 export const isIrreversible = ({ effect }: Consequence) => IRREVERSIBLE.includes(effect);

@@ -35,8 +35,8 @@ function callsToTry(form: Form, values: Values): Call[] {
   return provesIdentity ? [] : callsOf((form.requests ?? form.preview)?.(values));
 }
 
-/** Times, and the names of the snapshots that reverts keep, differ in each dry run. */
-const VARYING = /\d{4}-\d\d-\d\dT[\d:.]+Z|\bundo-[0-9a-f]{8}|[0-9a-f-]{36}/g;
+/** Times and new ids differ in each dry run. */
+const VARYING = /\d{4}-\d\d-\d\dT[\d:.]+Z|[0-9a-f-]{36}/g;
 
 /** What the user must have read before submitting. */
 function toRead(form: Form, preview?: Preview): string[] {

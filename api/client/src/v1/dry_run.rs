@@ -63,7 +63,7 @@ pub struct Consequence {
 pub enum ConsequenceEffect {
     /// The object is deleted, and cannot be restored from the trash.
     Deletes,
-    /// Data is overwritten, or something else happens that cannot be undone.
+    /// Data is overwritten or lost, or the object is converted for good.
     Replaces,
     /// The object goes to the trash.
     Trashes,
@@ -71,6 +71,8 @@ pub enum ConsequenceEffect {
     Interrupts,
     /// Something becomes reachable, or stays reachable although the change closes something else.
     LeavesOpen,
+    /// No data is lost, but the change is weighty: a disk grows for good, or another package goes live.
+    Alters,
     /// The object's settings change.
     Changes,
     /// The object is created, or returns from the trash.
@@ -83,7 +85,12 @@ impl ConsequenceEffect {
     /// Whether a person should confirm the change after reading this.
     pub fn needs_confirmation(self) -> bool {
         match self {
-            Self::Deletes | Self::Replaces | Self::Trashes | Self::Interrupts | Self::LeavesOpen => true,
+            Self::Deletes
+            | Self::Replaces
+            | Self::Trashes
+            | Self::Interrupts
+            | Self::LeavesOpen
+            | Self::Alters => true,
             Self::Changes | Self::Creates | Self::Keeps => false,
         }
     }

@@ -75,7 +75,7 @@ scp_model::catalogue! {
     would_resize_at_start(object) = "{object} gets its new processors and memory at its next start";
     would_grow(object, size) = "{object} grows to {size} immediately, and can never shrink again";
     would_replace_contents(object) = "the contents of {object} are replaced for good";
-    would_replace_and_keep(object, snapshot, time) = "the contents of {object} are replaced. The present ones stay in {snapshot} until {time}";
+    would_replace_and_keep(object, time) = "the contents of {object} are replaced. The present ones stay in a snapshot until {time}";
     would_accept_loss(object) = "the damaged or missing data of {object} is lost for good. Restoring a backup may lose less";
     would_encrypt(object) = "{object} is encrypted, which cannot be undone";
     would_become_share(object) = "{object} becomes a share, which cannot be undone";
@@ -90,7 +90,6 @@ scp_model::catalogue! {
     would_open_to_outside(object) = "{object} becomes reachable from outside its network";
     would_close_to_outside(object) = "{object} is no longer reachable from outside its network";
     would_remove_database_user(object, user) = "programs that log in to {object} as {user} lose their access. The user's tables stay";
-    would_end_writes_of_user(object, user) = "programs that log in to {object} as {user} lose their sessions, and can then only read";
     would_change_database_password(object, user) = "programs that log in to {object} with the present password of {user} lose their access";
     would_finish_rotation(object, user) = "programs that log in to {object} with the former password of {user} lose their access";
     would_cancel_rotation(object, user) = "programs that log in to {object} with the new password of {user} lose their access";

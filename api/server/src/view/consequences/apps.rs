@@ -82,7 +82,7 @@ fn report_change(out: &mut Report<'_>, app: &Object, old: &App, new: &App) {
     }
 
     if new.template.package != old.template.package {
-        out.add(Effect::Replaces, app, texts::would_replace_package(app));
+        out.add(Effect::Alters, app, texts::would_replace_package(app));
     }
     if new.template != old.template {
         out.add(Effect::Changes, app, texts::would_release(app));

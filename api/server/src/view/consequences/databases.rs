@@ -30,7 +30,7 @@ pub(super) fn report(out: &mut Report<'_>) {
             report_interruption(out, row.id, texts::would_restart_members(&database));
         }
         if new.resources.disk_mib > old.resources.disk_mib {
-            out.add(Effect::Replaces, &database, texts::would_grow(&database, &mib(new.resources.disk_mib)));
+            out.add(Effect::Alters, &database, texts::would_grow(&database, &mib(new.resources.disk_mib)));
         }
 
         if is_encrypted {
@@ -76,10 +76,6 @@ pub(super) fn report(out: &mut Report<'_>) {
                         out.add(Effect::Interrupts, &database, text);
                     }
                 }
-            }
-
-            if new.read_only_users.contains(user) && !old.read_only_users.contains(user) {
-                out.add(Effect::Interrupts, &database, texts::would_end_writes_of_user(&database, user));
             }
         }
     }

@@ -144,8 +144,11 @@ fn hidden(effect: Effect, count: usize) -> Text {
     match effect {
         Effect::Deletes | Effect::Trashes => texts::would_delete_hidden(&count),
         Effect::Interrupts => texts::would_interrupt_hidden(&count),
-        Effect::Replaces | Effect::LeavesOpen | Effect::Changes | Effect::Creates | Effect::Keeps => {
-            texts::would_affect_hidden(&count)
-        }
+        Effect::Replaces
+        | Effect::LeavesOpen
+        | Effect::Alters
+        | Effect::Changes
+        | Effect::Creates
+        | Effect::Keeps => texts::would_affect_hidden(&count),
     }
 }

@@ -81,8 +81,8 @@ pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
     }
 
     for row in specs::<SecurityGroup>(before, after) {
-        if let Some((old, new)) = row.old.zip(row.new) {
-            report_rules(out, row.id, old, new);
+        if let Some(new) = row.new {
+            report_rules(out, row.id, row.old, new);
         }
     }
 
@@ -160,9 +160,10 @@ fn entrances(state: &State, floating: Option<&FloatingIp>) -> BTreeSet<(VmId, St
 }
 
 /// Reports the ingress rules that a group gains or loses, for each VM and application that has the group.
-fn report_rules(out: &mut Report<'_>, id: ResourceId, old: &SecurityGroup, new: &SecurityGroup) {
+fn report_rules(out: &mut Report<'_>, id: ResourceId, old: Option<&SecurityGroup>, new: &SecurityGroup) {
     let after = out.after;
-    let (old, new) = (admitted(id, old), admitted(id, new));
+    let old = old.map(|old| admitted(id, old)).unwrap_or_default();
+    let new = admitted(id, new);
 
     let users =
         after.users_of(ResourceKey { kind: Kind::SecurityGroup, id }).filter(|user| !user.is_trashed());
@@ -172,7 +173,9 @@ fn report_rules(out: &mut Report<'_>, id: ResourceId, old: &SecurityGroup, new: 
         _ => None,
     });
 
-    for subject in members {
+    // A new VM or application has no former rules to compare with.
+    let before = out.before;
+    for subject in members.filter(|member| before.name_of(*member).is_some()) {
         report_admitted(out, subject, &old, &new);
     }
 }

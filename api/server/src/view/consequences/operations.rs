@@ -164,7 +164,7 @@ fn report_push(out: &mut Report<'_>, work: &Workflow, project: ProjectId) {
         Some(app) => {
             out.add(Effect::Changes, &app, texts::would_release(&app));
             if push.as_ref().is_none_or(|push| push.change.package.is_some()) {
-                out.add(Effect::Replaces, &app, texts::would_replace_package(&app));
+                out.add(Effect::Alters, &app, texts::would_replace_package(&app));
             }
         }
     }

@@ -19,7 +19,7 @@ pub(super) fn report(out: &mut Report<'_>) {
             report_replacement(out, row.id);
         }
         if new.size_mib > old.size_mib {
-            out.add(Effect::Replaces, &volume, texts::would_grow(&volume, &mib(new.size_mib)));
+            out.add(Effect::Alters, &volume, texts::would_grow(&volume, &mib(new.size_mib)));
         }
 
         if let Some(id) = old.vm.filter(|id| new.vm != Some(*id)) {
@@ -68,10 +68,8 @@ fn report_replacement(out: &mut Report<'_>, id: ResourceId) {
     let volume = out.resource(Kind::Volume, id);
     let kept = after.former_contents(id).find(|image| !before.compute.images.contains_key(&image.id));
 
-    let text = match kept.and_then(|image| Some((image.id, image.expires_at()?))) {
-        Some((image, until)) => {
-            texts::would_replace_and_keep(&volume, &out.object(Subject::Image(image)), &v1::Time::from(until))
-        }
+    let text = match kept.and_then(|image| image.expires_at()) {
+        Some(until) => texts::would_replace_and_keep(&volume, &v1::Time::from(until)),
         None => texts::would_replace_contents(&volume),
     };
     out.add(Effect::Replaces, &volume, text);

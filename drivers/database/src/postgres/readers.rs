@@ -56,15 +56,20 @@ impl Postgres {
 /// Confines the readers in the logical database of `client`, and then admits them. Their objects pass to the owners.
 pub(super) async fn confine(client: &Client, database: &Name) -> io::Result<()> {
     let readers = column(client, MEMBERS).await?.join(", ");
+    let is_installed = !column(client, IS_INSTALLED).await?.is_empty();
+    let name = escape_identifier(database.as_str());
     if readers.is_empty() {
+        // Once the group cannot connect, the event triggers leave the grants of `PUBLIC` alone.
+        if is_installed {
+            column(client, &format!("REVOKE CONNECT ON DATABASE {name} FROM {READERS}")).await?;
+        }
         return Ok(());
     }
 
-    if column(client, IS_INSTALLED).await?.is_empty() {
+    if !is_installed {
         column(client, include_str!("readers.sql")).await?;
     }
 
-    let name = escape_identifier(database.as_str());
     let statements = format!(
         "REASSIGN OWNED BY {readers} TO {OWNERS}; SELECT scp_confine_readers(NULL);
          GRANT CONNECT ON DATABASE {name} TO {READERS}"

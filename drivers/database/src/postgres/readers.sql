@@ -16,6 +16,9 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
 SET session_replication_role = replica AS $$
 DECLARE
     writers text := (SELECT string_agg(writer::text, ', ') FROM scp_writing_roles() writer);
+    -- The next reader can connect only after all objects are inspected, so PUBLIC keeps its new grants until then.
+    has_readers boolean := EXISTS (SELECT FROM pg_auth_members WHERE roleid = 'scp_readers'::regrole)
+        OR has_database_privilege('scp_readers', current_database(), 'CONNECT');
     object text;
     held record;
     routine regprocedure;
@@ -47,7 +50,7 @@ BEGIN
                 WHERE classid = 'pg_proc'::regclass AND objid = pg_proc.oid AND called.prosecdef
             ))
         ) objects (target, owner, acl), aclexplode(acl)
-        WHERE privilege_type <> 'SELECT' AND (grantee = 0 OR grantee <> 10 AND pg_has_role(grantee, 'scp_readers', 'MEMBER'))
+        WHERE has_readers AND privilege_type <> 'SELECT' AND (grantee = 0 OR grantee <> 10 AND pg_has_role(grantee, 'scp_readers', 'MEMBER'))
     LOOP
         IF held.grantor <> held.owner THEN
             RAISE 'only the owner can grant % % while the database has read-only users', held.privilege_type, held.target;

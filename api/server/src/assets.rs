@@ -38,25 +38,28 @@ impl Bundle {
     /// Routes that serve the console in setup mode, for a server that has not joined a city yet.
     pub fn setup_routes(self) -> Router {
         let setup = move || async move { with_nonce(&self.page.replace("<body>", "<body data-setup>")) };
-        file_routes::<()>(self).route("/", get(setup)).layer(map_response(restricted))
+        file_routes::<()>(self).route("/", get(setup)).layer(map_response(restrict_response))
     }
 }
 
-async fn restricted(mut response: Response) -> Response {
+async fn restrict_response(mut response: Response) -> Response {
     restrict(response.headers_mut());
     response
 }
 
 pub(crate) fn routes(bundle: Bundle) -> Router<Server> {
-    file_routes::<Server>(bundle)
-        .route("/", get(move |State(server): State<Server>, request: Request| page(bundle, server, request)))
+    file_routes::<Server>(bundle).route(
+        "/",
+        get(move |State(server): State<Server>, request: Request| serve_page(bundle, server, request)),
+    )
 }
 
 fn file_routes<S: Clone + Send + Sync + 'static>(bundle: Bundle) -> Router<S> {
-    Router::new().route("/assets/licenses.txt", get(move || async move { bundle.licenses })).route(
-        "/assets/{name}",
-        get(move |Path(name): Path<String>, headers: HeaderMap| async move { file(bundle, &name, &headers) }),
-    )
+    let licenses = move || async move { bundle.licenses };
+    let asset = move |Path(name): Path<String>, headers: HeaderMap| async move {
+        serve_file(bundle, &name, &headers)
+    };
+    Router::new().route("/assets/licenses.txt", get(licenses)).route("/assets/{name}", get(asset))
 }
 
 /// Adds the security headers that every response gets.
@@ -80,7 +83,7 @@ fn with_nonce(html: &str) -> Response {
     (headers, html.replace("{{nonce}}", &nonce)).into_response()
 }
 
-async fn page(bundle: Bundle, server: Server, request: Request) -> Response {
+async fn serve_page(bundle: Bundle, server: Server, request: Request) -> Response {
     let (parts, _) = request.into_parts();
     let mut response = with_nonce(bundle.page);
     // Send HSTS only for the console's host names, because other host names may serve applications over plain
@@ -97,16 +100,12 @@ async fn page(bundle: Bundle, server: Server, request: Request) -> Response {
 
 async fn is_console_host(server: &Server, authority: &str) -> bool {
     let host = authority.split(':').next().unwrap_or_default().to_ascii_lowercase();
-    let snapshot = server.shared.cluster.read(Consistency::Stale).await;
-    snapshot.is_ok_and(|snapshot| {
-        snapshot
-            .state
-            .console_certificate()
-            .is_some_and(|(_, certificate)| certificate.host == host && certificate.issued.is_some())
-    })
+    let Ok(snapshot) = server.shared.cluster.read(Consistency::Stale).await else { return false };
+    let Some((_, certificate)) = snapshot.state.console_certificate() else { return false };
+    certificate.host == host && certificate.issued.is_some()
 }
 
-fn file(bundle: Bundle, name: &str, request: &HeaderMap) -> Response {
+fn serve_file(bundle: Bundle, name: &str, request: &HeaderMap) -> Response {
     let Some((_, plain, gzip)) = bundle.files.iter().find(|(known, ..)| *known == name) else {
         return Problem::new(Code::NotFound, "this version of the console has no such file")
             .remedy("Reload the page.")
@@ -120,12 +119,14 @@ fn file(bundle: Bundle, name: &str, request: &HeaderMap) -> Response {
         (header::VARY, "Accept-Encoding"),
     ];
 
-    match accepts_gzip(request) {
-        true => (headers, [(header::CONTENT_ENCODING, "gzip")], *gzip).into_response(),
-        false => (headers, *plain).into_response(),
+    if accepts_gzip(request) {
+        (headers, [(header::CONTENT_ENCODING, "gzip")], *gzip).into_response()
+    } else {
+        (headers, *plain).into_response()
     }
 }
 
+/// Parses `Accept-Encoding`, such as `br, gzip;q=0.5`. A weight of 0 refuses a coding.
 fn accepts_gzip(headers: &HeaderMap) -> bool {
     let lines = headers.get_all(header::ACCEPT_ENCODING).into_iter().filter_map(|line| line.to_str().ok());
     lines.flat_map(|line| line.split(',')).any(|coding| {

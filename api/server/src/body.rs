@@ -53,12 +53,8 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
 async fn read(request: Request) -> Result<Bytes, Problem> {
     let sum = request.extensions().get::<BodySum>().cloned();
     let bytes_max = request.extensions().get().map_or(BODY_BYTES_MAX, |Limit(bytes)| *bytes);
-    let media = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let media = media.unwrap_or_default().split(';').next().unwrap_or_default().trim();
-    if !media.eq_ignore_ascii_case("application/json") {
-        return Err(Problem::new(Code::MediaType, format!("the body is {media:?}, not JSON"))
-            .remedy("Send Content-Type: application/json"));
-    }
+    require_json(&request)?;
+
     let slow = || {
         Problem::new(Code::SlowBody, format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs()))
             .remedy("Nothing was changed. Send the complete request again.")
@@ -70,10 +66,21 @@ async fn read(request: Request) -> Result<Bytes, Problem> {
         }
         _ => Problem::new(Code::MalformedRequest, rejection.body_text()),
     })?;
+
     if let Some(sum) = sum {
         sum.set(&bytes);
     }
     Ok(bytes)
+}
+
+fn require_json(request: &Request) -> Result<(), Problem> {
+    let content_type = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let media = content_type.unwrap_or_default().split(';').next().unwrap_or_default().trim();
+    if !media.eq_ignore_ascii_case("application/json") {
+        return Err(Problem::new(Code::MediaType, format!("the body is {media:?}, not JSON"))
+            .remedy("Send Content-Type: application/json"));
+    }
+    Ok(())
 }
 
 fn parse(bytes: &[u8], parser: &mut Parser<'_>) -> Result<(), Problem> {
@@ -104,13 +111,13 @@ fn retry_or_explain(bytes: &[u8], error: &ParseError, parser: &mut Parser<'_>) -
         return Ok(());
     }
 
-    let all = faults::all(body, parser);
+    let invalid_fields = faults::all(body, parser);
+    if !invalid_fields.is_empty() {
+        return Err(Problem::invalid(invalid_fields));
+    }
+
     let field = if path == "." { "body" } else { &path };
-    Err(if all.is_empty() {
-        Problem::invalid_field(field, error.inner().to_string())
-    } else {
-        Problem::invalid(all)
-    })
+    Err(Problem::invalid_field(field, error.inner().to_string()))
 }
 
 fn malformed(error: &serde_json::Error) -> Problem {

@@ -55,12 +55,14 @@ pub async fn frame(State(server): State<Server>, mut request: Request, next: Nex
     let translation = &server.shared.translation;
     let uri = request.uri().clone();
 
-    let work = bounded(&server, request, next, &method, &route);
+    let work = run_within_limits(&server, request, next, &method, &route);
     let response =
         attempts::observed(server.clone(), method.clone(), uri.clone(), work).instrument(span.clone()).await;
-    let mut response = match server.door == Door::Network && translation.serves(uri.path()) {
-        true => translation.finish(uri.path(), response, &id).await,
-        false => finish(response, &id).await,
+    let is_translated = server.door == Door::Network && translation.serves(uri.path());
+    let mut response = if is_translated {
+        translation.finish(uri.path(), response, &id).await
+    } else {
+        finish(response, &id).await
     };
     super::assets::restrict(response.headers_mut());
 
@@ -83,43 +85,31 @@ fn request_id(headers: &HeaderMap) -> String {
     given.filter(harmless).map_or_else(|| Uuid::new_v4().to_string(), str::to_owned)
 }
 
-async fn bounded(
+async fn run_within_limits(
     server: &Server,
     mut request: Request,
     next: Next,
     method: &Method,
     route: &str,
 ) -> Response {
-    if let Err(problem) = header_bounds(&request) {
+    if let Err(problem) = check_header_sizes(&request) {
         return problem.into_response();
     }
 
-    let _place = match place(server, route) {
-        Ok(place) => place,
+    let _request_permit = match take_permit(server, route) {
+        Ok(permit) => permit,
         Err(problem) => return problem.into_response(),
     };
     let _caller = request.extensions_mut().get_or_insert_default::<CallerSlot>().clone();
 
-    let is_upload = upload::is_upload(method, route)
-        || *method == Method::PATCH && route == "/v1/uploads/{id}"
-        || *method == Method::POST
-            && matches!(
-                route,
-                "/v1/vms/{vm}/snapshots"
-                    | "/v1/packages/{id}/deploy"
-                    | "/v1/vm-imports"
-                    | "/v1/projects/{project}/export/downloads"
-            )
-        || server.shared.translation.is_transfer(method, route);
-
-    let upload = if is_upload {
+    let transfer_permit = if is_long_transfer(server, method, route) {
         Some(request.extensions_mut().get_or_insert_default::<PermitSlot>().clone())
     } else {
         None
     };
     let work = AssertUnwindSafe(next.run(request)).catch_unwind();
     let limit = server.shared.options.request_timeout;
-    let done = match upload {
+    let done = match transfer_permit {
         // An upload or other long transfer has no time limit, but is aborted if the caller's permission is revoked.
         Some(permit) => tokio::select! {
             biased;
@@ -138,11 +128,28 @@ async fn bounded(
     }
 }
 
-fn header_bounds(request: &Request) -> Result<(), Problem> {
-    let headers: usize =
+/// Whether a request moves so much data that it may outlast the request timeout.
+fn is_long_transfer(server: &Server, method: &Method, route: &str) -> bool {
+    let continues_upload = *method == Method::PATCH && route == "/v1/uploads/{id}";
+    let copies_data = *method == Method::POST
+        && matches!(
+            route,
+            "/v1/vms/{vm}/snapshots"
+                | "/v1/packages/{id}/deploy"
+                | "/v1/vm-imports"
+                | "/v1/projects/{project}/export/downloads"
+        );
+    upload::is_upload(method, route)
+        || continues_upload
+        || copies_data
+        || server.shared.translation.is_transfer(method, route)
+}
+
+fn check_header_sizes(request: &Request) -> Result<(), Problem> {
+    let header_bytes: usize =
         request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-    let target = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
-    if headers > HEADER_BYTES_MAX || target > URI_BYTES_MAX {
+    let target_bytes = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
+    if header_bytes > HEADER_BYTES_MAX || target_bytes > URI_BYTES_MAX {
         return Err(Problem::new(
             Code::HeadersTooLarge,
             format!("headers have at most {HEADER_BYTES_MAX} bytes, paths {URI_BYTES_MAX}"),
@@ -153,10 +160,10 @@ fn header_bounds(request: &Request) -> Result<(), Problem> {
 }
 
 /// Takes one of the permits that limit concurrent requests. The liveness check needs none.
-fn place(server: &Server, route: &str) -> Result<Option<OwnedSemaphorePermit>, Problem> {
+fn take_permit(server: &Server, route: &str) -> Result<Option<OwnedSemaphorePermit>, Problem> {
     if route == "/healthz" {
         return Ok(None);
     }
-    let place = server.shared.requests.clone().try_acquire_owned();
-    place.map(Some).map_err(|_| overloaded())
+    let permit = server.shared.requests.clone().try_acquire_owned();
+    permit.map(Some).map_err(|_| overloaded())
 }

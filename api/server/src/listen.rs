@@ -48,14 +48,15 @@ impl Connections {
         Self { places: Arc::new(Semaphore::new(CONNECTIONS_MAX)), stopping: watch::Sender::new(false) }
     }
 
-    async fn place(&self) -> OwnedSemaphorePermit {
+    async fn wait_for_place(&self) -> OwnedSemaphorePermit {
         self.places.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
     async fn drain(&self) {
         self.stopping.send_replace(true);
-        let all = self.places.acquire_many(CONNECTIONS_MAX as u32);
-        let _ = timeout(DRAIN_MAX, all).await;
+        // Each open connection holds a place, so all places are free once the last one has closed.
+        let all_closed = self.places.acquire_many(CONNECTIONS_MAX as u32);
+        let _ = timeout(DRAIN_MAX, all_closed).await;
     }
 }
 
@@ -72,7 +73,7 @@ pub async fn serve_tls(
     tokio::pin!(stop);
     loop {
         let place = tokio::select! {
-            place = connections.place() => place,
+            place = connections.wait_for_place() => place,
             () = &mut stop => break,
         };
 
@@ -80,7 +81,7 @@ pub async fn serve_tls(
             accepted = listener.accept() => accepted,
             () = &mut stop => break,
         };
-        let Some((stream, peer)) = taken(accepted).await else { continue };
+        let Some((stream, peer)) = pause_on_error(accepted).await else { continue };
 
         let acceptor = acceptor.clone();
         let router = router.clone();
@@ -106,7 +107,7 @@ pub async fn serve_unix(listener: UnixListener, router: Router, stop: impl Futur
 
     loop {
         let place = tokio::select! {
-            place = connections.place() => place,
+            place = connections.wait_for_place() => place,
             () = &mut stop => break,
         };
 
@@ -114,7 +115,7 @@ pub async fn serve_unix(listener: UnixListener, router: Router, stop: impl Futur
             accepted = listener.accept() => accepted,
             () = &mut stop => break,
         };
-        let Some((stream, _)) = taken(accepted).await else { continue };
+        let Some((stream, _)) = pause_on_error(accepted).await else { continue };
 
         let router = router.clone();
         let stopping = connections.stopping.subscribe();
@@ -126,7 +127,7 @@ pub async fn serve_unix(listener: UnixListener, router: Router, stop: impl Futur
     connections.drain().await;
 }
 
-async fn taken<T>(accepted: io::Result<T>) -> Option<T> {
+async fn pause_on_error<T>(accepted: io::Result<T>) -> Option<T> {
     match accepted {
         Ok(accepted) => Some(accepted),
         Err(error) => {

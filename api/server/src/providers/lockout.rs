@@ -74,7 +74,8 @@ async fn propose(
         time: cluster.now(),
         command: Command::ChangeLogins(Box::new(change)),
     };
-    Some(timeout(COMMIT_WITHIN, cluster.propose(proposal)).await.ok()?.ok()?.result)
+    let Ok(Ok(applied)) = timeout(COMMIT_WITHIN, cluster.propose(proposal)).await else { return None };
+    Some(applied.result)
 }
 
 /// Runs `bind`, which sends a password of the account `subject` to its directory, unless the account has no try left.
@@ -86,7 +87,9 @@ pub(super) async fn counted(
 ) -> Result<Password, Problem> {
     let binds = &server.shared.providers.binds;
     let cluster = &*server.shared.cluster;
-    let mut shard = binds.shards[binds.hasher.hash_one(subject) as usize % LOGINS_MAX].lock().await;
+    let shard_index = binds.hasher.hash_one(subject) as usize % LOGINS_MAX;
+    let mut shard = binds.shards[shard_index].lock().await;
+
     let state = cluster.read(Consistency::Stale).await?.state;
     let now = cluster.now();
     let refused_until = |end: Timestamp| {
@@ -94,22 +97,23 @@ pub(super) async fn counted(
     };
 
     shard.retain(|_, failed| now < failed.forgotten_at);
-    let here = shard.get(subject).copied().unwrap_or_default();
+    let in_memory = shard.get(subject).copied().unwrap_or_default();
     let in_city = state.failed_logins(subject, now);
-    let limit = policy.tries.saturating_sub(here.count);
+    let limit = policy.tries.saturating_sub(in_memory.count);
     if in_city.count >= limit {
-        return refused_until(in_city.forgotten_at.max(here.forgotten_at));
+        return refused_until(in_city.forgotten_at.max(in_memory.forgotten_at));
     }
 
     let count =
         ChangeLogins::CountFailure { subject: subject.to_owned(), limit, window_ms: policy.window_ms };
-    let share = (policy.tries as usize / state.nodes.len().max(1)).max(1);
+    let tries_per_node = (policy.tries as usize / state.nodes.len().max(1)).max(1);
     match propose(cluster, &state, count).await {
         Some(Ok(())) => {}
         Some(Err(_)) => return refused_until(now.plus_ms(policy.window_ms)),
-        None if here.count as usize >= share => return refused_until(here.forgotten_at),
+        // The city cannot store the count, so this node counts for itself.
+        None if in_memory.count as usize >= tries_per_node => return refused_until(in_memory.forgotten_at),
         None => {
-            shard.insert(subject.to_owned(), here.with_another(now, policy.window_ms));
+            shard.insert(subject.to_owned(), in_memory.with_another(now, policy.window_ms));
         }
     }
 

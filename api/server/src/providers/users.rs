@@ -28,6 +28,7 @@ pub(crate) fn free_name(state: &State, login: &str) -> Name {
         letters.filter(|c| c.is_ascii_alphanumeric() || "-_.".contains(*c)).take(STEM_BYTES_MAX).collect();
     let stem = stem.trim_matches(['-', '_', '.']).to_ascii_lowercase();
     let stem = if stem.is_empty() { "user" } else { stem.as_str() };
+
     let mut name = stem.to_owned();
     let mut number = 1;
     while state.tenancy.users.values().any(|user| user.name.as_str().eq_ignore_ascii_case(&name)) {
@@ -63,21 +64,24 @@ fn has_same_roles(state: &State, provider: &Opened, account: &Account, user: &Us
 }
 
 /// Returns the command that updates a user from the directory account, or `None` if nothing has changed.
-fn update(state: &State, provider: &Opened, account: &Account, id: UserId) -> Option<ChangeLogins> {
+fn plan_update(state: &State, provider: &Opened, account: &Account, id: UserId) -> Option<ChangeLogins> {
     let mut link = provider.link(account);
     let stored = state.user_of_account(&link).and_then(|user| user.external.as_ref()?.password_changed_at);
     link.password_changed_at =
         if state.level >= Level::FIFTH { stored.max(link.password_changed_at) } else { None };
 
     let person = account.person.clone();
-    let name = match state.tenancy.users.get(&id) {
-        Some(user)
-            if user.external.as_ref() == Some(&link)
-                && user.person == person
-                && has_same_roles(state, provider, account, user) =>
-        {
-            return None;
-        }
+    let known = state.tenancy.users.get(&id);
+    let is_current = known.is_some_and(|user| {
+        user.external.as_ref() == Some(&link)
+            && user.person == person
+            && has_same_roles(state, provider, account, user)
+    });
+    if is_current {
+        return None;
+    }
+
+    let name = match known {
         Some(user) => user.name.clone(),
         None => free_name(state, &account.login),
     };
@@ -101,11 +105,12 @@ pub(crate) async fn admit(
     let id = known.map_or_else(|| UserId(Uuid::now_v7()), |user| user.id);
     let mut current = state.clone();
     if (has_role || known.is_some())
-        && let Some(change) = update(state, provider, account, id)
+        && let Some(change) = plan_update(state, provider, account, id)
     {
         let actor = Actor::User(id, Some(address.to_canonical()).filter(|ip| !ip.is_unspecified()));
         match commit(&*server.shared.cluster, actor, change).await {
             Ok(later) => current = later,
+            // A known user whose roles have not changed can log in without a quorum.
             Err(_) if known.is_some_and(|user| has_same_roles(state, provider, account, user)) => {}
             Err(problem) => return Err(problem),
         }
@@ -186,7 +191,7 @@ async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), Strin
         }
 
         let change = match connection.recheck(&link.subject, cluster.now()).await {
-            Ok(Some(account)) => update(state, &provider, &account, user.id),
+            Ok(Some(account)) => plan_update(state, &provider, &account, user.id),
             Ok(None) => Some(ChangeLogins::Leave { user: user.id, version: provider.settings.version }),
             Err(error) => {
                 // Test the connection. If it still works, skip only this account; otherwise stop checking this directory's users.

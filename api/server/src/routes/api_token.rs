@@ -40,13 +40,9 @@ fn find(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
         return if is_visible(call, token) { Ok(token.id) } else { Err(not_found()) };
     }
 
-    let named = call
-        .state
-        .tenancy
-        .api_tokens
-        .values()
-        .filter(|token| token.name.as_str() == text && is_visible(call, token));
-    let named: Vec<&ApiToken> = named.collect();
+    let tokens = call.state.tenancy.api_tokens.values();
+    let named: Vec<&ApiToken> =
+        tokens.filter(|token| token.name.as_str() == text && is_visible(call, token)).collect();
     let own = named.iter().find(|token| Some(token.user) == call.identity.user());
     match (own, &named[..]) {
         (Some(token), _) | (None, [token]) => Ok(token.id),
@@ -67,7 +63,7 @@ pub(crate) async fn list_api_tokens(call: Call, Params(query): Params<v1::ListQu
 }
 
 pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTokenCreate>) -> Answer {
-    let user = owner(&call, body.user.as_deref())?;
+    let user = find_owner(&call, body.user.as_deref())?;
     call.may(Action::ApiTokenManage, Scope::User(user))?;
     call.has_fresh_proof()?;
 
@@ -118,7 +114,7 @@ pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTok
 }
 
 /// The user who will own the token.
-fn owner(call: &Call, user: Option<&str>) -> Result<UserId, Problem> {
+fn find_owner(call: &Call, user: Option<&str>) -> Result<UserId, Problem> {
     match (user, &call.identity) {
         (Some(text), _) => {
             let user = call.state.find_user(text);
@@ -133,21 +129,20 @@ fn owner(call: &Call, user: Option<&str>) -> Result<UserId, Problem> {
     }
 }
 
-fn one(call: &Call, id: ApiTokenId) -> Answer {
-    call.one(
-        Subject::ApiToken(id),
-        &view::api_token(&call.state, call.made(call.state.tenancy.api_tokens.get(&id))?),
-    )
+fn show_token(call: &Call, id: ApiTokenId) -> Answer {
+    let token = call.made(call.state.tenancy.api_tokens.get(&id))?;
+    call.one(Subject::ApiToken(id), &view::api_token(&call.state, token))
 }
 
-fn managed(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
+fn find_managed(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
     let id = find(call, text)?;
-    call.may(Action::ApiTokenManage, Scope::User(call.made(call.state.tenancy.api_tokens.get(&id))?.user))?;
+    let token = call.made(call.state.tenancy.api_tokens.get(&id))?;
+    call.may(Action::ApiTokenManage, Scope::User(token.user))?;
     Ok(id)
 }
 
 pub(crate) async fn get_api_token(call: Call, Path(token): Path<String>) -> Answer {
-    one(&call, find(&call, &token)?)
+    show_token(&call, find(&call, &token)?)
 }
 
 pub(crate) async fn label_api_token(
@@ -155,23 +150,23 @@ pub(crate) async fn label_api_token(
     Path(token): Path<String>,
     Body(body): Body<v1::LabelsChange>,
 ) -> Answer {
-    let id = managed(&call, &token)?;
+    let id = find_managed(&call, &token)?;
     label::set(&mut call, Subject::ApiToken(id), &body).await?;
-    one(&call, id)
+    show_token(&call, id)
 }
 
 pub(crate) async fn resume_api_token(mut call: Call, Path(token): Path<String>) -> Answer {
-    let id = managed(&call, &token)?;
+    let id = find_managed(&call, &token)?;
     call.has_fresh_proof()?;
     call.commit(Command::ResumeApiToken(ResumeApiToken { id })).await?;
-    one(&call, id)
+    show_token(&call, id)
 }
 
 pub(crate) async fn revoke_api_token(mut call: Call, Path(token): Path<String>) -> Answer {
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
-    let id = managed(&call, &token)?;
+    let id = find_managed(&call, &token)?;
     call.commit(Command::RevokeApiToken(RevokeApiToken { id })).await?;
     call.no_content()
 }

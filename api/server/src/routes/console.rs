@@ -57,9 +57,9 @@ pub(crate) async fn open(
     Params(query): Params<v1::OneQuery>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Answer {
-    let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
+    let (vm, admitted) = admit(&call, &vm, query.project.as_deref(), upgrade)?;
     call.look(Access::Console, Subject::Vm(vm)).await?;
-    let console = call.cluster().console(vm).await.map_err(|error| of_guest(&call, vm, error))?;
+    let console = call.cluster().console(vm).await.map_err(|error| guest_problem(&call, vm, error))?;
     Ok(relayed(&call, console, admitted))
 }
 
@@ -69,20 +69,20 @@ pub(crate) async fn screen(
     Params(query): Params<v1::OneQuery>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Answer {
-    let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
+    let (vm, admitted) = admit(&call, &vm, query.project.as_deref(), upgrade)?;
 
     let state = &call.state;
     call.look(Access::Screen, Subject::Vm(vm)).await?;
 
     let screen = call.cluster().screen(vm).await.map_err(|error| {
         let mut problem = Problem::from(error);
-        if let Some(found) = state.compute.vms.get(&vm) && problem.code == Code::WrongState.text() {
-            let name = &found.spec.name;
+        if let Some(record) = state.compute.vms.get(&vm) && problem.code == Code::WrongState.text() {
+            let name = &record.spec.name;
             problem = problem.remedy(format!(
                 "Stop and start it; a reboot is not enough: scpctl vm stop {name} --wait && scpctl vm start {name}"
             ));
         }
-        of_guest(&call, vm, problem)
+        guest_problem(&call, vm, problem)
     })?;
     Ok(relayed(&call, screen, admitted))
 }
@@ -97,10 +97,10 @@ pub(crate) async fn connect(
     invalid.check(query.port != 0, "port", "a TCP port, from 1 to 65535, is needed");
     invalid.finish()?;
 
-    let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
+    let (vm, admitted) = admit(&call, &vm, query.project.as_deref(), upgrade)?;
     call.look(Access::Connection { port: query.port }, Subject::Vm(vm)).await?;
     let connection =
-        call.cluster().connect(vm, query.port).await.map_err(|error| of_guest(&call, vm, error))?;
+        call.cluster().connect(vm, query.port).await.map_err(|error| guest_problem(&call, vm, error))?;
     Ok(relayed(&call, connection, admitted))
 }
 
@@ -111,7 +111,7 @@ pub(crate) struct Admitted {
 }
 
 /// Refuses callers who may not access the inside of the VM.
-fn admitted(
+fn admit(
     call: &Call,
     vm: &str,
     project: Option<&str>,
@@ -133,13 +133,14 @@ pub(super) fn stopped(vm: &Vm) -> Problem {
 }
 
 /// Converts an error from the VM's server, which knows the VM only by id.
-fn of_guest(call: &Call, id: VmId, error: impl Into<Problem>) -> Problem {
+fn guest_problem(call: &Call, id: VmId, error: impl Into<Problem>) -> Problem {
     let mut problem = error.into();
     let Some(vm) = call.state.compute.vms.get(&id) else { return problem };
     let name = &vm.spec.name;
-    problem.detail = match problem.code == Code::NotFound.text() {
-        true => format!("VM {name} has not started on its server yet").into(),
-        false => problem.detail.with_replaced(&id.to_string(), name.as_str()),
+    problem.detail = if problem.code == Code::NotFound.text() {
+        format!("VM {name} has not started on its server yet").into()
+    } else {
+        problem.detail.with_replaced(&id.to_string(), name.as_str())
     };
     problem
         .remedy
@@ -170,7 +171,7 @@ pub(crate) fn relayed(
     let now = call.cluster().now();
     let expires_at = call.proof.token().and_then(|token| token.expires_at(&call.state));
     let good_for = expires_at.map_or(SESSION_MAX, |end| Duration::from_millis(end.since_ms(now)));
-    let ended = ended(call.permit.clone(), good_for);
+    let ended = wait_for_end(call.permit.clone(), good_for);
 
     let upgrade = upgrade.max_message_size(MESSAGE_BYTES_MAX).max_frame_size(MESSAGE_BYTES_MAX);
     upgrade.on_upgrade(async move |mut socket| {
@@ -187,14 +188,17 @@ pub(crate) fn relayed(
 }
 
 /// Resolves with the reason when a session must end.
-async fn ended(permit: Permit, good_for: Duration) -> &'static str {
+async fn wait_for_end(permit: Permit, good_for: Duration) -> &'static str {
     tokio::select! {
         biased;
         () = sleep(good_for) => "the access token has expired",
-        problem = permit.withdrawn(Expiry::Ends) => match problem.code == Code::NoQuorum.text() {
-            true => "this server has lost the quorum: connect through another one",
-            false => "access was revoked: the token, its user or the user's role is gone",
-        },
+        problem = permit.withdrawn(Expiry::Ends) => {
+            if problem.code == Code::NoQuorum.text() {
+                "this server has lost the quorum: connect through another one"
+            } else {
+                "access was revoked: the token, its user or the user's role is gone"
+            }
+        }
     }
 }
 
@@ -250,7 +254,8 @@ pub(crate) async fn log(
 
     let request = GetConsoleLog { vm: vm.id, bytes_max };
     let log = async { call.cluster().call(node_of(vm)?, request, QUICK).await };
-    Ok(text(&call, log.await.map_err(|error| of_guest(&call, vm.id, error))?.into()))
+    let output = log.await.map_err(|error| guest_problem(&call, vm.id, error))?;
+    Ok(text(&call, output.into()))
 }
 
 /// Builds an `application/octet-stream` response from untrusted output, such as a console log, without changing its bytes.

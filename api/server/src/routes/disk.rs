@@ -50,7 +50,7 @@ pub(crate) async fn add_disk(
 
     let mut invalid = Invalid::default();
     let named_san = body.san.as_deref().and_then(|name| invalid.name("san", name));
-    let source = source(&body, &mut invalid);
+    let source = parse_source(&body, &mut invalid);
     invalid.finish()?;
 
     let is_lun = matches!(source, Some(DiskSource::Lun { .. }));
@@ -67,22 +67,19 @@ pub(crate) async fn add_disk(
     call.commit(Command::AddDisk(Box::new(AddDisk { node, disk, seen, san }))).await?;
 
     // Report the new size now, because the state learns of a disk's growth only from the node's next report.
-    call.created(&v1::Disk { size_mib, ..shown(&call, node, disk)? })
+    call.created(&v1::Disk { size_mib, ..disk_view(&call, node, disk)? })
 }
 
 /// Returns the iSCSI LUN or LVM volume that the node must connect or create before formatting it. `None` for
 /// an existing local device, or an invalid request.
-fn source(body: &v1::DiskAdd, invalid: &mut Invalid) -> Option<DiskSource> {
+fn parse_source(body: &v1::DiskAdd, invalid: &mut Invalid) -> Option<DiskSource> {
     let is_lun = body.device.starts_with(Lun::SCHEME);
     invalid.check(body.device.is_empty() == body.lvm.is_some(), "device", "or lvm is needed, and not both");
     invalid.check(is_lun || body.chap.is_none(), "chap", "is for a LUN");
     invalid.check(is_lun || !body.overwrite, "overwrite", "is for a LUN");
 
     if let Some(v1::LogicalVolume { group, size_mib }) = body.lvm.clone() {
-        let is_name = (1..=127).contains(&group.len())
-            && !group.starts_with(['-', '.'])
-            && group.bytes().all(|c| c.is_ascii_alphanumeric() || b"+_.-".contains(&c));
-        invalid.check(is_name, "lvm.group", "is not the name of a volume group");
+        invalid.check(is_volume_group_name(&group), "lvm.group", "is not the name of a volume group");
         invalid.check(size_mib >= SIZE_MIB_MIN, "lvm.size_mib", texts::at_least_mib(&SIZE_MIB_MIN));
         return Some(DiskSource::LogicalVolume { group, size_mib });
     }
@@ -104,16 +101,22 @@ fn source(body: &v1::DiskAdd, invalid: &mut Invalid) -> Option<DiskSource> {
     Some(DiskSource::Lun { lun, chap, may_overwrite: body.overwrite })
 }
 
+fn is_volume_group_name(group: &str) -> bool {
+    (1..=127).contains(&group.len())
+        && !group.starts_with(['-', '.'])
+        && group.bytes().all(|c| c.is_ascii_alphanumeric() || b"+_.-".contains(&c))
+}
+
 pub(crate) async fn remove_disk(mut call: Call, Path((node, word)): Path<(String, String)>) -> Answer {
     let node = find(&call, &node)?;
     call.may(Action::NodeManage, Scope::City)?;
     let named = call.state.disks_on(node).find(|(id, disk)| disk.seen.name == word || id.to_string() == word);
     let disk = named.map(|(id, _)| id).ok_or_else(|| Problem::not_found("disk", &word))?;
     call.commit(Command::RemoveDisk(RemoveDisk { node, disk })).await?;
-    call.ok(&shown(&call, node, disk)?)
+    call.ok(&disk_view(&call, node, disk)?)
 }
 
-fn shown(call: &Call, node: NodeId, id: DiskId) -> Result<v1::Disk, Problem> {
+fn disk_view(call: &Call, node: NodeId, id: DiskId) -> Result<v1::Disk, Problem> {
     let disk = call.made(call.state.storage.disks.get(&(node, id)))?;
     let live = call.cluster().live_nodes();
     Ok(view::added_disk(&call.state, node, id, disk, live.get(&node), call.names()))

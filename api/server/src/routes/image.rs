@@ -38,18 +38,18 @@ use crate::{
     view,
 };
 
+/// Whether an image is public, or the caller may read its project or one with which it is shared.
+fn is_visible(call: &Call, image: &Image) -> bool {
+    let may_read = |project: &ProjectId| call.allowed(Action::ImageRead, Scope::Project(*project));
+    image.visibility == Visibility::Public
+        || may_read(&image.project)
+        || image.settings.members.keys().any(may_read)
+}
+
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<ImageId, v1::ImagePhase> = Filter::new(&call, &query, ByProject::Yes)?;
     let keep = |image: &Image| {
-        let visible = image.visibility == Visibility::Public
-            || call.allowed(Action::ImageRead, Scope::Project(image.project))
-            || image
-                .settings
-                .members
-                .keys()
-                .any(|member| call.allowed(Action::ImageRead, Scope::Project(*member)));
-
-        visible
+        is_visible(&call, image)
             && !image.is_deleted
             && call.may_know(image.id).is_ok()
             && filter.keeps(Subject::Image(image.id), &image.name, Some(image.project))
@@ -77,7 +77,7 @@ pub(crate) async fn upload(
     prefer: Prefer,
     request: Request,
 ) -> Answer {
-    let command = about_image(&call, &image, &about)?;
+    let command = validate_upload(&call, &image, &about)?;
     let id = command.id;
     let project = command.project;
     call.may(action_for(command.visibility), Scope::Project(project))?;
@@ -86,18 +86,19 @@ pub(crate) async fn upload(
     let asked = about.firmware.map(stated_firmware);
 
     let is_copying = call.state.operations.running.contains_key(&operation);
-    if !is_copying && let Some(there) = call.state.compute.images.get(&id) {
-        let same = !there.is_deleted
-            && (there.pending.is_none() || there.is_in_replicas())
-            && (&there.name, there.project, there.visibility) == (&command.name, project, command.visibility);
-        return if same { call.ok(&stored(&call, id, &about).await?) } else { Err(id_taken()) };
+    if !is_copying && let Some(existing) = call.state.compute.images.get(&id) {
+        let is_repeat = !existing.is_deleted
+            && (existing.pending.is_none() || existing.is_in_replicas())
+            && (&existing.name, existing.project, existing.visibility)
+                == (&command.name, project, command.visibility);
+        return if is_repeat { call.ok(&view_of_stored(&call, id, &about).await?) } else { Err(id_taken()) };
     }
 
     if !is_copying {
         worth_sending(&call, &command, 1)?;
     }
 
-    if let Some(source) = source(&call, &about)? {
+    if let Some(source) = resolve_source(&call, &about)? {
         let About { name, visibility, .. } = command;
         let work = CopyImage {
             image: id,
@@ -123,7 +124,7 @@ pub(crate) async fn upload(
         call.commit(Command::CreateImage(Box::new(image))).await?;
     }
 
-    call.created(&stored(&call, id, &about).await?)
+    call.created(&view_of_stored(&call, id, &about).await?)
 }
 
 fn id_taken() -> Problem {
@@ -132,18 +133,16 @@ fn id_taken() -> Problem {
 
 /// Builds the view of a newly stored image. If this node has the data and finds that it would not boot, the
 /// view includes the reason.
-async fn stored(call: &Call, id: ImageId, about: &v1::ImageUpload) -> Result<v1::Image, Problem> {
+async fn view_of_stored(call: &Call, id: ImageId, about: &v1::ImageUpload) -> Result<v1::Image, Problem> {
     // Skip the boot check for an image of a volume, which may be a data disk that is not meant to boot.
-    let found = if about.volume.is_none() { call.cluster().firmware(id).await } else { None };
-    let (_, boot_obstacle) = firmware(about.firmware.map(stated_firmware), found);
-    Ok(v1::Image {
-        boot_obstacle,
-        ..view::image(&call.state, call.made(call.state.compute.images.get(&id))?)
-    })
+    let detected = if about.volume.is_none() { call.cluster().firmware(id).await } else { None };
+    let (_, boot_obstacle) = firmware(about.firmware.map(stated_firmware), detected);
+    let image = call.made(call.state.compute.images.get(&id))?;
+    Ok(v1::Image { boot_obstacle, ..view::image(&call.state, image) })
 }
 
 /// Resolves the source to copy the image from; `None` if the data is in the request's body.
-fn source(call: &Call, about: &v1::ImageUpload) -> Result<Option<CopySource>, Problem> {
+fn resolve_source(call: &Call, about: &v1::ImageUpload) -> Result<Option<CopySource>, Problem> {
     let project = about.project.as_deref();
     let origin = about.from.as_deref().map(parse_origin).transpose()?;
     Ok(match (&about.volume, &about.backup) {
@@ -173,30 +172,33 @@ async fn take_body(
     checksum: Option<&str>,
 ) -> Result<ImageContent, Problem> {
     let digest = checksum.map(str::parse::<Digest>).transpose();
-    let mut check =
-        digest.map_err(|why| Problem::invalid_field("checksum", why))?.map(|digest| digest.check());
-    let mut left = content_length(&request)?;
+    let digest = digest.map_err(|why| Problem::invalid_field("checksum", why))?;
+    let mut check = digest.map(|digest| digest.check());
+    let mut bytes_left = content_length(&request)?;
     let differs = Arc::new(AtomicBool::new(false));
-    let found = differs.clone();
+    let differs_in_stream = differs.clone();
 
-    let file = NewFile { id, project, format: Format::Detected, expected_bytes: left };
+    let file = NewFile { id, project, format: Format::Detected, expected_bytes: bytes_left };
     let (_place, body) = receive(call, Some(project).into(), request)?;
     let body = body.map(move |piece| {
         let piece = piece?;
-        left -= piece.len() as u64;
-        check.iter_mut().for_each(|check| check.update(&piece));
-        if left == 0 && check.as_ref().is_some_and(|check| !check.matches()) {
-            found.store(true, Ordering::Relaxed);
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the checksum differs"));
+        bytes_left -= piece.len() as u64;
+        if let Some(check) = &mut check {
+            check.update(&piece);
+            if bytes_left == 0 && !check.matches() {
+                differs_in_stream.store(true, Ordering::Relaxed);
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the checksum differs"));
+            }
         }
         Ok(piece)
     });
 
-    store(call, file, Box::pin(body)).await.map_err(|error| match differs.load(Ordering::Relaxed) {
-        true => Problem::new(Code::BadContent, texts::file_does_not_match_checksum())
-            .remedy(texts::copy_or_export_again().period()),
-        false => error,
-    })
+    let stored = store(call, file, Box::pin(body)).await;
+    if stored.is_err() && differs.load(Ordering::Relaxed) {
+        return Err(Problem::new(Code::BadContent, texts::file_does_not_match_checksum())
+            .remedy(texts::copy_or_export_again().period()));
+    }
+    stored
 }
 
 pub(crate) async fn conversion(
@@ -222,11 +224,9 @@ pub(crate) async fn change_image(
     JsonBody(body): JsonBody<v1::ImageChange>,
 ) -> Answer {
     let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
-    let visibility = body.visibility.map(|visibility| match visibility {
-        v1::Visibility::Private => Visibility::Private,
-        v1::Visibility::Public => Visibility::Public,
-    });
+    let visibility = body.visibility.map(stated_visibility);
 
+    // The caller needs the permission for both the new visibility and the present one.
     for visibility in visibility.into_iter().chain([image.visibility]) {
         call.may(action_for(visibility), Scope::Project(image.project))?;
     }
@@ -242,24 +242,32 @@ pub(crate) async fn change_image(
 
     let id = image.id;
     let mut changes: Vec<_> = settings.into_iter().flatten().collect();
-    let project =
+    let project_id =
         |text: &str| text.parse::<ProjectId>().or_else(|_| call.find_project(text).map(|project| project.id));
     for text in &body.share_with {
-        let project = project(text)?;
+        let project = project_id(text)?;
         // Sharing stays pending unless the caller also manages the receiving project's images. An accepted
         // image can be found there by name, so that project must consent.
-        let membership = match call.allowed(Action::ImageManage, Scope::Project(project)) {
-            true => Membership::Accepted,
-            false => image.settings.members.get(&project).copied().unwrap_or(Membership::Pending),
+        let membership = if call.allowed(Action::ImageManage, Scope::Project(project)) {
+            Membership::Accepted
+        } else {
+            image.settings.members.get(&project).copied().unwrap_or(Membership::Pending)
         };
         changes.push(ImageChange::Member(project, Some(membership)));
     }
 
     for text in &body.unshare_with {
-        changes.push(ImageChange::Member(project(text)?, None));
+        changes.push(ImageChange::Member(project_id(text)?, None));
     }
     call.commit(Command::ChangeImage(ChangeImage { id, changes })).await?;
     call.ok(&view::image(&call.state, call.made(call.state.compute.images.get(&id))?))
+}
+
+fn stated_visibility(visibility: v1::Visibility) -> Visibility {
+    match visibility {
+        v1::Visibility::Private => Visibility::Private,
+        v1::Visibility::Public => Visibility::Public,
+    }
 }
 
 fn stated_firmware(firmware: v1::Firmware) -> Firmware {
@@ -269,12 +277,9 @@ fn stated_firmware(firmware: v1::Firmware) -> Firmware {
     }
 }
 
-fn about_image(call: &Call, id: &str, about: &v1::ImageUpload) -> Result<About, Problem> {
+fn validate_upload(call: &Call, id: &str, about: &v1::ImageUpload) -> Result<About, Problem> {
     let mut invalid = Invalid::default();
-    let visibility = match about.visibility {
-        v1::Visibility::Private => Visibility::Private,
-        v1::Visibility::Public => Visibility::Public,
-    };
+    let visibility = stated_visibility(about.visibility);
 
     let project = call.project_for(Action::ImageManage, about.project.as_deref());
     let project = invalid.take("project", project.map_err(Unusable::from));

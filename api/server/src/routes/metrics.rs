@@ -53,16 +53,16 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     let cluster = &server.shared.cluster;
     let Snapshot { state, age_ms } = cluster.read(Consistency::Stale).await?;
     let mut registry = Registry::with_prefix("scp");
-    agreement(&mut registry, &cluster.agreement(), &state, age_ms);
-    objects(&mut registry, &state);
-    capacity(&mut registry, &state);
+    register_agreement(&mut registry, &cluster.agreement(), &state, age_ms);
+    register_objects(&mut registry, &state);
+    register_capacity(&mut registry, &state);
     databases::register(&mut registry, &state);
     apps::register(&mut registry, &state, &cluster.traffic().await);
 
     let readings = cluster.call(cluster.node(), GetReadings {}, QUICK).await.unwrap_or_default();
     load::register(&mut registry, &node_reference(&state, cluster.node()).name, &readings);
-    live(&mut registry, &state, &cluster.live_nodes());
-    services(&mut registry, &cluster.services());
+    register_live(&mut registry, &state, &cluster.live_nodes());
+    register_services(&mut registry, &cluster.services());
 
     let prober = Prober::new(&**cluster, &state, Recency::Minute);
     workloads::register(&mut registry, &prober.check(plan::all(&state, cluster.now())).await);
@@ -76,25 +76,30 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(TEXT))], text).into_response())
 }
 
-fn number(registry: &mut Registry, name: &str, help: &str, value: u64) {
+fn register_number(registry: &mut Registry, name: &str, help: &str, value: u64) {
     let gauge = Number::default();
     gauge.set(value);
     registry.register(name, help, gauge);
 }
 
-fn agreement(registry: &mut Registry, from: &Agreement, state: &City, age_ms: u64) {
-    number(registry, "raft_term", "Raft term", from.term);
-    number(registry, "raft_applied_index", "Index of the last command applied here", state.index);
-    number(registry, "raft_has_leader", "Whether this node knows a leader", u64::from(from.leader.is_some()));
-    number(registry, "raft_voters", "Voters", from.voters.len() as u64);
-    number(registry, "raft_learners", "Learners", from.learners.len() as u64);
+fn register_agreement(registry: &mut Registry, agreement: &Agreement, state: &City, age_ms: u64) {
+    register_number(registry, "raft_term", "Raft term", agreement.term);
+    register_number(registry, "raft_applied_index", "Index of the last command applied here", state.index);
+    register_number(
+        registry,
+        "raft_has_leader",
+        "Whether this node knows a leader",
+        u64::from(agreement.leader.is_some()),
+    );
+    register_number(registry, "raft_voters", "Voters", agreement.voters.len() as u64);
+    register_number(registry, "raft_learners", "Learners", agreement.learners.len() as u64);
 
     let age = Gauge::<f64, AtomicU64>::default();
     age.set(age_ms as f64 / 1000.0);
     registry.register_with_unit("state_age", "How old this node's state may be", Unit::Seconds, age);
 }
 
-fn objects(registry: &mut Registry, state: &City) {
+fn register_objects(registry: &mut Registry, state: &City) {
     let family = Family::<Labels, Number>::default();
     let set = |kind: &str, phase: &str, count: u64| {
         let labels = vec![("kind", kind.to_owned()), ("phase", phase.to_owned())];
@@ -142,10 +147,10 @@ fn objects(registry: &mut Registry, state: &City) {
     set("flavor", "", state.compute.flavors.len() as u64);
     set("eviction", "", state.evictions.len() as u64);
     registry.register("objects", "What the city has, by kind and phase", family);
-    number(registry, "events_next", "Sequence number of the next event", state.next_event);
+    register_number(registry, "events_next", "Sequence number of the next event", state.next_event);
 }
 
-fn services(registry: &mut Registry, services: &[ServiceHealth]) {
+fn register_services(registry: &mut Registry, services: &[ServiceHealth]) {
     let rounds = Family::<Labels, Counter>::default();
     let failures = Family::<Labels, Counter>::default();
     let failing = Family::<Labels, Number>::default();
@@ -162,12 +167,12 @@ fn services(registry: &mut Registry, services: &[ServiceHealth]) {
 }
 
 /// Registers the live metrics that each node reports about itself.
-fn live(registry: &mut Registry, state: &City, live: &BTreeMap<NodeId, LiveNode>) {
+fn register_live(registry: &mut Registry, state: &City, live: &BTreeMap<NodeId, LiveNode>) {
     let family = Family::<Labels, Number>::default();
     let versions = Family::<Labels, Number>::default();
     for node in state.nodes.values() {
-        let Some(said) = live.get(&node.id) else { continue };
-        if let Some(software) = &said.software {
+        let Some(report) = live.get(&node.id) else { continue };
+        if let Some(software) = &report.software {
             // Label values are not escaped on output, so replace the special characters here.
             let labels = vec![
                 ("node", node.profile.name.to_string()),
@@ -177,11 +182,11 @@ fn live(registry: &mut Registry, state: &City, live: &BTreeMap<NodeId, LiveNode>
         }
 
         for (what, value) in [
-            ("heard_ms_ago", Some(said.heard_ms_ago)),
-            ("uptime_s", said.uptime_s),
-            ("load_percent", said.load_percent),
-            ("memory_mib_free", said.memory_mib_free),
-            ("disk_mib_free", said.disk_mib_free),
+            ("heard_ms_ago", Some(report.heard_ms_ago)),
+            ("uptime_s", report.uptime_s),
+            ("load_percent", report.load_percent),
+            ("memory_mib_free", report.memory_mib_free),
+            ("disk_mib_free", report.disk_mib_free),
         ] {
             let labels = vec![("node", node.profile.name.to_string()), ("what", what.to_owned())];
             if let Some(value) = value {
@@ -194,7 +199,7 @@ fn live(registry: &mut Registry, state: &City, live: &BTreeMap<NodeId, LiveNode>
     registry.register("node_software", "Which version of scpd each node runs", versions);
 }
 
-fn capacity(registry: &mut Registry, state: &City) {
+fn register_capacity(registry: &mut Registry, state: &City) {
     let family = Family::<Labels, Number>::default();
     for node in state.nodes.values() {
         let allocated = state.derived.allocated.get(&node.id).copied().unwrap_or_default();

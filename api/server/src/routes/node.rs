@@ -95,19 +95,20 @@ pub(crate) async fn preview_drain(
     let impact = call.cluster().impact(&call.state, node, departure);
     let mut preview = view::drain::preview(&call.state, node, &impact, call.names());
 
-    let drains = call.state.nodes.get(&node).is_some_and(|node| node.is_up() && node.draining);
-    if drains || departure == Departure::Loss {
-        let now = call.cluster().impact(&call.state, node, Departure::Loss);
-        preview.waits_for = view::drain::waits_for(&call.state, departure, &impact, &now, call.names());
+    let is_draining = call.state.nodes.get(&node).is_some_and(|node| node.is_up() && node.draining);
+    if is_draining || departure == Departure::Loss {
+        let impact_of_loss = call.cluster().impact(&call.state, node, Departure::Loss);
+        preview.waits_for =
+            view::drain::waits_for(&call.state, departure, &impact, &impact_of_loss, call.names());
     }
-    if drains {
-        preview.unanswered = unanswered(&call, node).await;
+    if is_draining {
+        preview.unanswered = probe_moved_services(&call, node).await;
     }
     call.ok(&preview)
 }
 
 /// Probes the services that have moved during the node's drain, and returns those that do not work.
-async fn unanswered(call: &Call, node: NodeId) -> Vec<v1::ServiceProblem> {
+async fn probe_moved_services(call: &Call, node: NodeId) -> Vec<v1::ServiceProblem> {
     let state = &call.state.without_restores();
     let moved = view::drain::moved_services(state, node);
     let mut services = plan::all(state, call.cluster().now());
@@ -148,7 +149,7 @@ async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
 
     let queue = call.cluster().call(id, GetMailQueue {}, QUICK).await.ok();
     let name = &node.profile.name;
-    let (detail, first) = match queue {
+    let (detail, first_step) = match queue {
         Some((0, _)) => return Ok(()),
         Some((total, _)) => (texts::has_undelivered_mail_in_queue(&name, &total), texts::repair_delivery()),
         None if call.state.app_settings().mail.is_none() => return Ok(()),
@@ -156,7 +157,7 @@ async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
     };
 
     Err(Problem::new(Code::InUse, detail).remedy(
-        texts::wait_until_scpctl_mail_queue(&first).colon(&format!("scpctl node remove {name} --force")),
+        texts::wait_until_scpctl_mail_queue(&first_step).colon(&format!("scpctl node remove {name} --force")),
     ))
 }
 

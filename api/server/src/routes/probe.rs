@@ -58,8 +58,8 @@ async fn probe_resource(call: &Call, kind: Kind, name: &str, query: &v1::OneQuer
 }
 
 async fn probe(call: &Call, service: Option<Service>) -> Answer {
-    let checked =
-        Prober::new(call.cluster(), &call.state, Recency::Now).check(Vec::from_iter(service)).await.pop();
+    let prober = Prober::new(call.cluster(), &call.state, Recency::Now);
+    let checked = prober.check(Vec::from_iter(service)).await.pop();
     let stopped = || v1::ProbeResult {
         reason: "it is not meant to be running".into(),
         ..bare_result(ServiceState::Stopped)
@@ -72,8 +72,8 @@ async fn probe(call: &Call, service: Option<Service>) -> Answer {
 pub(super) async fn mark_blocked(call: &Call, vms: &mut [v1::Vm]) {
     let state = &call.state;
     let cluster = call.cluster();
-    let is_running = |vm: &&v1::Vm| vm.phase == v1::VmPhase::Running && !vm.node_down;
-    if !vms.iter().any(|vm| is_running(&vm)) {
+    let is_running = |vm: &v1::Vm| vm.phase == v1::VmPhase::Running && !vm.node_down;
+    if !vms.iter().any(is_running) {
         return;
     }
 
@@ -85,7 +85,7 @@ pub(super) async fn mark_blocked(call: &Call, vms: &mut [v1::Vm]) {
 
     let suspects: Vec<Service> = vms
         .iter()
-        .filter(is_running)
+        .filter(|vm| is_running(vm))
         .filter_map(|vm| state.compute.vms.get(&vm.id.parse::<scp_model::VmId>().ok()?))
         .filter(|vm| has_full_disk || has_damage(vm))
         .filter_map(|vm| plan::vm(state, vm, cluster.now()))

@@ -89,8 +89,9 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::ProjectCreate>) 
     };
 
     let department = invalid.take("department", department);
-    let quota = quota(Quota::default(), &body.quota.unwrap_or_default(), "quota.", &mut invalid);
+    let quota = validate_quota(Quota::default(), &body.quota.unwrap_or_default(), "quota.", &mut invalid);
     invalid.finish()?;
+
     let id = valid(id);
     let command = CreateProject { id, department: valid(department), name: valid(name), quota };
     call.commit(Command::CreateProject(command)).await?;
@@ -98,7 +99,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::ProjectCreate>) 
 }
 
 /// Applies the given fields to `base`, and checks each against its bounds.
-fn quota(base: Quota, set: &QuotaSet, prefix: &str, invalid: &mut Invalid) -> Quota {
+fn validate_quota(base: Quota, set: &QuotaSet, prefix: &str, invalid: &mut Invalid) -> Quota {
     let mut number = |field: &str, base: u64, set: Option<u64>| {
         invalid.number(&format!("{prefix}{field}"), set, base, 0..=QUOTA_MAX)
     };
@@ -151,7 +152,7 @@ pub(crate) async fn set_quota(
     call.may(Action::ProjectManage, Scope::City)?;
 
     let mut invalid = Invalid::default();
-    quota(base, &body, "", &mut invalid);
+    validate_quota(base, &body, "", &mut invalid);
     invalid.finish()?;
 
     // Omit the limits that were not given instead of repeating them: another request may be changing them

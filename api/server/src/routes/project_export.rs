@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// A project that the caller manages, and its city.
-fn managed<'a>(call: &'a Call, project: &str) -> Result<(ProjectId, &'a City), Problem> {
+fn find_managed<'a>(call: &'a Call, project: &str) -> Result<(ProjectId, &'a City), Problem> {
     let project = call.find_project(project)?.id;
     call.may(Action::GrantManage, Scope::Project(project))?;
     Ok((project, call.state.city.as_ref().ok_or(Rejection::NotInitialised)?))
@@ -47,7 +47,7 @@ fn reference(city: &City) -> v1::Reference {
 }
 
 /// The id of an object that can have a data class.
-fn classified(subject: Subject) -> Option<String> {
+fn classifiable_id(subject: Subject) -> Option<String> {
     match subject {
         Subject::Vm(id) => Some(id.to_string()),
         Subject::Image(id) => Some(id.to_string()),
@@ -57,7 +57,7 @@ fn classified(subject: Subject) -> Option<String> {
 }
 
 pub(crate) async fn show_project_export(call: Call, Path(project): Path<String>) -> Answer {
-    let (project, city) = managed(&call, &project)?;
+    let (project, city) = find_managed(&call, &project)?;
     call.look(Access::Environment, Subject::Project(project)).await?;
 
     let state = &call.state;
@@ -68,7 +68,8 @@ pub(crate) async fn show_project_export(call: Call, Path(project): Path<String>)
 
     let classes = state.residency.data_classes.iter();
     let classes = classes.filter(|(subject, _)| state.project_of(**subject) == Some(project));
-    let classes = classes.filter_map(|(subject, class)| Some((classified(*subject)?, class.to_string())));
+    let classes =
+        classes.filter_map(|(subject, class)| Some((classifiable_id(*subject)?, class.to_string())));
 
     let user_data = state.vms_of(project).filter(|vm| !vm.spec.user_data.is_empty());
     let user_data = user_data.map(|vm| {
@@ -89,7 +90,7 @@ pub(crate) async fn sign_project_export(
     Path(project): Path<String>,
     Params(query): Params<v1::ExportSignQuery>,
 ) -> Answer {
-    let (project, city) = managed(&call, &project)?;
+    let (project, city) = find_managed(&call, &project)?;
     let checksums = query.checksums.parse::<Digest>();
     let checksums = checksums.map_err(|_| Problem::invalid_field("checksums", "is a SHA-256 in hex"))?;
     let said = Said::Export(Box::new(v1::ExportStatement {
@@ -112,43 +113,42 @@ pub(crate) async fn start_export_download(
     Path(project): Path<String>,
     Body(body): Body<v1::ExportDownloadStart>,
 ) -> Answer {
-    let subject = Subject::Project(managed(&call, &project)?.0);
+    let (project_id, _) = find_managed(&call, &project)?;
+    let subject = Subject::Project(project_id);
     let id = workflow::id(&call);
     if call.state.operations.get(id).is_none() {
-        let mut plan = Plan::default();
-        for text in &body.resumes {
-            let snapshot: ImageId =
-                text.parse().map_err(|_| Problem::invalid_field("resumes", "is not a UUID"))?;
-            if call
-                .state
-                .storage
-                .volumes
-                .keys()
-                .any(|volume| call.state.has_export_snapshot(*volume, snapshot))
-            {
-                plan.resumes.push(snapshot);
-            }
-        }
-
-        for name in &body.volumes {
-            let volume = call.find_resource(Kind::Volume, name, Some(&project))?;
-            let status = call.state.storage.volumes.get(&volume.id);
-            if status.is_some_and(|status| status.contents != Contents::Untouched)
-                && !plan.volumes.contains(&volume.id)
-            {
-                call.look(Access::Content, Subject::Resource(volume.key())).await?;
-                plan.volumes.push(volume.id);
-            }
-        }
-
+        let plan = plan_download(&call, &project, &body).await?;
         let work = ExportDownloadSteps::work(&call, subject, call.find_project(&project)?.name.clone());
         ExportDownloadSteps::start(&mut call, work, &plan).await?;
     }
 
-    call.answer(
-        StatusCode::ACCEPTED,
-        &operation_view::operation(&call, call.made(call.state.operations.get(id))?),
-    )
+    let operation = call.made(call.state.operations.get(id))?;
+    call.answer(StatusCode::ACCEPTED, &operation_view::operation(&call, operation))
+}
+
+/// Selects the requested snapshots that still exist and the requested volumes that have data. Audits the access to each volume.
+async fn plan_download(call: &Call, project: &str, body: &v1::ExportDownloadStart) -> Result<Plan, Problem> {
+    let mut plan = Plan::default();
+    for text in &body.resumes {
+        let snapshot: ImageId =
+            text.parse().map_err(|_| Problem::invalid_field("resumes", "is not a UUID"))?;
+        let mut volumes = call.state.storage.volumes.keys();
+        if volumes.any(|volume| call.state.has_export_snapshot(*volume, snapshot)) {
+            plan.resumes.push(snapshot);
+        }
+    }
+
+    for name in &body.volumes {
+        let volume = call.find_resource(Kind::Volume, name, Some(project))?;
+        let status = call.state.storage.volumes.get(&volume.id);
+        let has_data = status.is_some_and(|status| status.contents != Contents::Untouched);
+        if has_data && !plan.volumes.contains(&volume.id) {
+            call.look(Access::Content, Subject::Resource(volume.key())).await?;
+            plan.volumes.push(volume.id);
+        }
+    }
+
+    Ok(plan)
 }
 
 async fn change_download(
@@ -157,12 +157,12 @@ async fn change_download(
     text: &str,
     change: OperationChange,
 ) -> Result<OperationId, Problem> {
-    let project = managed(call, project)?.0;
+    let (project, _) = find_managed(call, project)?;
     let id: OperationId = text.parse().map_err(|_| Problem::invalid_field("id", "is not a UUID"))?;
-    let found = call.state.operations.get(id).filter(|operation| {
+    let download = call.state.operations.get(id).filter(|operation| {
         operation.work.is(OperationKind::ExportDownload) && operation.work.project() == Some(project)
     });
-    let command = found.ok_or_else(|| Problem::not_found("operation", text))?.command(change);
+    let command = download.ok_or_else(|| Problem::not_found("operation", text))?.command(change);
     call.commit(command).await.map(|()| id)
 }
 
@@ -207,8 +207,8 @@ pub(crate) async fn import_share_files(
     call.may(Action::ResourceManage, share.project.map_or(Scope::City, Scope::Project))?;
 
     let subject = Subject::Resource(share.key());
-    let is_incomplete = call.state.tenancy.labels.get(&subject).is_some_and(|all| {
-        all.iter().any(|(key, value)| key.as_str() == LABEL && value.as_str().ends_with(INCOMPLETE))
+    let is_incomplete = call.state.tenancy.labels.get(&subject).is_some_and(|labels| {
+        labels.iter().any(|(key, value)| key.as_str() == LABEL && value.as_str().ends_with(INCOMPLETE))
     });
     if !is_incomplete {
         return Err(Problem::new(Code::WrongState, format!("{} is not being imported", share.name))

@@ -83,10 +83,11 @@ pub(crate) async fn create_vm_snapshot(
     match earlier {
         Some(answer) => answer?,
         None => {
-            let backup =
-                body.backup.map(|backup| backup::resolve(&call, &backup, Some(&project.to_string())));
-            let work =
-                Work::SnapshotVm(SnapshotVm { vm, project, name: name.clone(), backup: backup.transpose()? });
+            let backup = match body.backup {
+                Some(text) => Some(backup::resolve(&call, &text, Some(&project.to_string()))?),
+                None => None,
+            };
+            let work = Work::SnapshotVm(SnapshotVm { vm, project, name: name.clone(), backup });
             if let Some(accepted) = scp_operations::perform(&mut call, id, work, prefer).await? {
                 return Ok(accepted);
             }
@@ -146,8 +147,8 @@ pub(crate) async fn revert_vm(
         .collect();
 
     let command = Command::RevertVm(RevertVm { vm, snapshot: snapshot.clone() });
-    former_contents::keep(&call, Replaced { vm: Some(vm), volumes: &volumes, purges: body.purge }, &command)
-        .await?;
+    let replaced = Replaced { vm: Some(vm), volumes: &volumes, purges: body.purge };
+    former_contents::keep(&call, replaced, &command).await?;
     call.commit(command).await?;
     super::resource::reverts::wait(&mut call, &volumes).await?;
     call.ok(&call.made(view(&call.state, vm, &snapshot))?)

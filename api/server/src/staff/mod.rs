@@ -47,7 +47,9 @@ impl Confirmed {
         now: Timestamp,
     ) -> Result<Person, Refusal> {
         self.0.retain(|_, (_, used_at)| now < used_at.plus_ms(IDLE_MS_MAX));
-        let person = match (answer, self.0.remove(&subject)) {
+
+        let earlier = self.0.remove(&subject);
+        let person = match (answer, earlier) {
             (Ok(person), _) | (Err(Refusal::Unavailable), Some((person, _))) => person,
             (Err(refusal), _) => return Err(refusal),
         };
@@ -110,19 +112,22 @@ impl StaffLogins {
                 });
                 return self.recheck(&state, login.ok_or(Refusal::Denied)?).await.map(Reply::Login);
             }
-            Request::Password { user, password, code, client } => (
-                directory::password(server, &state, &user, &password, client, &mut member).await,
-                Some(code),
-                client,
-            ),
-            Request::FinishOidc { redirect_uri, query, pending, client } => (
-                directory::finish_oidc(server, &state, &redirect_uri, &query, &pending, &mut member).await,
-                None,
-                client,
-            ),
+            Request::Password { user, password, code, client } => {
+                let login = directory::password(server, &state, &user, &password, client, &mut member).await;
+                (login, Some(code), client)
+            }
+            Request::FinishOidc { redirect_uri, query, pending, client } => {
+                let login =
+                    directory::finish_oidc(server, &state, &redirect_uri, &query, &pending, &mut member)
+                        .await;
+                (login, None, client)
+            }
         };
 
-        let login = async { self.admit(&state, login?, code.as_ref(), client).await }.await;
+        let login = match login {
+            Ok(login) => self.admit(&state, login, code.as_ref(), client).await,
+            Err(problem) => Err(problem),
+        };
         let failure = match &login {
             Ok(login) if login.person.groups.is_empty() => {
                 Some("the person is in no group of a staff-only site")

@@ -84,10 +84,9 @@ async fn is_reserved(server: &Server, state: &State, person: &Person) -> Result<
         let mut connection =
             Connection::open(&provider).await.map_err(|cause| provider.unavailable(&cause))?;
         for spelling in [&person.user, &wanted] {
-            let found = connection.find(spelling).await.map_err(|cause| provider.unavailable(&cause))?;
-            if found.is_some_and(|entry| {
-                comparable(&entry.login()) == wanted && connection.subject(&entry) != person.account()
-            }) {
+            let entry = connection.find(spelling).await.map_err(|cause| provider.unavailable(&cause))?;
+            let Some(entry) = entry else { continue };
+            if comparable(&entry.login()) == wanted && connection.subject(&entry) != person.account() {
                 return Ok(true);
             }
         }

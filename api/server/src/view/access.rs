@@ -23,7 +23,8 @@ fn warn_of_expiring_tokens(state: &State, names: Names, out: &mut Warnings) {
     let expiring = state.tenancy.api_tokens.values().filter_map(|token| {
         let end = token.expires_at.filter(|end| (1..NOTICE_MS).contains(&end.since_ms(state.time)))?;
         let is_in_use = state.time.since_ms(token.used_at?) < NOTICE_MS;
-        (is_in_use && end.since_ms(token.created_at) >= LIFETIME_MS_MIN).then_some((token, end))
+        let is_long_lived = end.since_ms(token.created_at) >= LIFETIME_MS_MIN;
+        (is_in_use && is_long_lived).then_some((token, end))
     });
 
     for (token, end) in expiring.take(WARNINGS_EACH) {
@@ -37,6 +38,11 @@ fn warn_of_expiring_tokens(state: &State, names: Names, out: &mut Warnings) {
 
 pub(super) fn warn(state: &State, names: Naming<'_>, out: &mut Warnings) {
     warn_of_expiring_tokens(state, names.shown, out);
+    warn_of_applicants(state, out);
+    warn_of_overlapping_subnets(state, names, out);
+}
+
+fn warn_of_applicants(state: &State, out: &mut Warnings) {
     for (token, server) in state.applicants().take(WARNINGS_EACH) {
         let message = texts::server_waits_for_administrator_approval(&server.name);
         let approve =
@@ -45,7 +51,9 @@ pub(super) fn warn(state: &State, names: Naming<'_>, out: &mut Warnings) {
         let remedy = approve.then(&revoke);
         out.add("join_waiting", message, remedy).about(token.id);
     }
+}
 
+fn warn_of_overlapping_subnets(state: &State, names: Naming<'_>, out: &mut Warnings) {
     let subnets = state.each::<Subnet>();
     let overlapping =
         subnets.filter_map(|(resource, subnet)| Some((resource, subnet, state.subnet_conflict(subnet)?)));

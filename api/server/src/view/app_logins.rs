@@ -53,10 +53,8 @@ pub(super) fn unknown_logins(state: &State, app: AppRecord<'_>) -> Vec<String> {
             (None, name) => texts::login_database_name(&format!("{:?}", name.as_deref().unwrap_or_default())),
         };
 
-        let finding = match is_observed {
-            true => texts::login_not_found(&subject),
-            false => texts::login_was_refused(&subject),
-        };
+        let finding =
+            if is_observed { texts::login_not_found(&subject) } else { texts::login_was_refused(&subject) };
 
         let command = format!("scpctl app login accept {} {number}", app.resource.name);
         finding.then(&texts::login_let_reach_data().colon(&command)).into()
@@ -74,36 +72,37 @@ pub(crate) fn any_login_warnings(
 ) -> Vec<v1::Warning> {
     const CODE: &str = "any_login_accepted";
 
+    if state.level < Level::FIFTH {
+        return Vec::new();
+    }
+
     let naming = Naming::new(names, namesakes);
     let mut warnings = Vec::new();
-    if state.level >= Level::FIFTH {
-        for app in apps.iter() {
-            for binding in app.observed_bindings() {
-                let id = app.resource.id;
-                let (name, database) = match names {
-                    Names::Told => (
-                        app.resource.name.to_string(),
-                        reference(state, Kind::Database, binding.database).name,
-                    ),
-                    Names::Withheld => (id.to_string(), binding.database.to_string()),
-                };
+    for app in apps {
+        for binding in app.observed_bindings() {
+            let id = app.resource.id;
+            let (name, database) = match names {
+                Names::Told => {
+                    (app.resource.name.to_string(), reference(state, Kind::Database, binding.database).name)
+                }
+                Names::Withheld => (id.to_string(), binding.database.to_string()),
+            };
 
-                let command = if naming.has_namesake(id) || naming.has_namesake(binding.database) {
-                    format!("scpctl app bind {id} {} --any-login=false", binding.database)
-                } else {
-                    format!("scpctl app bind {name} {database} --any-login=false")
-                };
-                let name = naming.with_project(name, id);
-                warnings.push(v1::Warning {
-                    code: CODE.into(),
-                    message: terms::named_app(&name).colon(&texts::login_any_accepted(&database)),
-                    remedy: Some(
-                        texts::login_warnings_name_missing().then(&texts::login_check_now()).colon(&command),
-                    ),
-                    id: format!("{CODE}:{id}:{}", binding.database),
-                    ..Default::default()
-                });
-            }
+            let command = if naming.has_namesake(id) || naming.has_namesake(binding.database) {
+                format!("scpctl app bind {id} {} --any-login=false", binding.database)
+            } else {
+                format!("scpctl app bind {name} {database} --any-login=false")
+            };
+            let name = naming.with_project(name, id);
+            warnings.push(v1::Warning {
+                code: CODE.into(),
+                message: terms::named_app(&name).colon(&texts::login_any_accepted(&database)),
+                remedy: Some(
+                    texts::login_warnings_name_missing().then(&texts::login_check_now()).colon(&command),
+                ),
+                id: format!("{CODE}:{id}:{}", binding.database),
+                ..Default::default()
+            });
         }
     }
     warnings

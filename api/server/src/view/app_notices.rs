@@ -90,14 +90,12 @@ pub(super) fn warn(state: &State, names: Naming<'_>, out: &mut Warnings) {
     let running = || state.apps().filter(|app| app.spec.power == Power::Running);
     let short = running()
         .filter(|app| app.status.live.is_some() && healthy(state, *app) < usize::from(app.status.wanted));
-    short
-        .filter(|app| is_lasting(state, *app))
-        .take(WARNINGS_EACH)
-        .for_each(|app| warn_of_app(state, app, names, out));
+    for app in short.filter(|app| is_lasting(state, *app)).take(WARNINGS_EACH) {
+        warn_of_app(state, app, names, out);
+    }
 
-    for (resource, why) in
-        running().filter_map(|app| Some((app.resource, degraded(app)?))).take(WARNINGS_EACH)
-    {
+    let degraded_apps = running().filter_map(|app| Some((app.resource, degraded(app)?)));
+    for (resource, why) in degraded_apps.take(WARNINGS_EACH) {
         let name = names.of(&resource.name, resource.id);
         let remedy =
             format!("See its services: scpctl app show {}", names.argument(&resource.name, resource.id));
@@ -105,38 +103,42 @@ pub(super) fn warn(state: &State, names: Naming<'_>, out: &mut Warnings) {
         out.add_coded("app_degraded", &message, &remedy).about(resource.id).of_project(resource.project);
     }
 
+    warn_of_certificates(state, names, out);
+    warn_of_wildcard(state, out);
+}
+
+fn warn_of_certificates(state: &State, names: Naming<'_>, out: &mut Warnings) {
     for (resource, certificate) in state.each::<Certificate>() {
         let host = names.words(&certificate.host);
-        let failure = certificate.failure.as_ref();
         let is_renewed = certificate.is_acme && state.app_settings().acme.is_some();
-        let failure = if is_renewed { failure } else { None };
+        let failure = if is_renewed { certificate.failure.as_ref() } else { None };
         let message = match failure {
             Some((_, why)) => {
                 Some(Text::from(format!("ACME issued no certificate for {host}")).colon(&names.words(why)))
             }
-            None => expiry(state.time, certificate.issued.as_ref(), is_renewed, &host),
+            None => expiry_message(state.time, certificate.issued.as_ref(), is_renewed, &host),
+        };
+        let Some(message) = message else { continue };
+
+        let remedy = if resource.project.is_none() {
+            texts::see_or_replace().colon(&"scpctl certificate console")
+        } else if is_renewed {
+            texts::see_routes_certificates().colon(&"scpctl certificate list")
+        } else {
+            certificate_replacement(&certificate.host, resource.project, names.shown)
         };
 
-        if let Some(message) = message {
-            let remedy = match is_renewed {
-                _ if resource.project.is_none() => {
-                    texts::see_or_replace().colon(&"scpctl certificate console")
-                }
-                true => texts::see_routes_certificates().colon(&"scpctl certificate list"),
-                false => certificate_replacement(&certificate.host, resource.project, names.shown),
-            };
-
-            let added =
-                out.add("route_certificate", message, remedy).about(resource.id).of_project(resource.project);
-            let has_expired =
-                certificate.issued.as_ref().is_some_and(|issued| issued.not_after <= state.time);
-            let has_route = state.takers_of(&certificate.host).any(|(path, _)| path.is_some());
-            if has_expired && (has_route || resource.project.is_none()) {
-                added.critical();
-            }
+        let added =
+            out.add("route_certificate", message, remedy).about(resource.id).of_project(resource.project);
+        let has_expired = certificate.issued.as_ref().is_some_and(|issued| issued.not_after <= state.time);
+        let has_route = state.takers_of(&certificate.host).any(|(path, _)| path.is_some());
+        if has_expired && (has_route || resource.project.is_none()) {
+            added.critical();
         }
     }
+}
 
+fn warn_of_wildcard(state: &State, out: &mut Warnings) {
     let settings = state.app_settings();
     let host = format!("*.{}", settings.domain);
     let order = settings.acme.as_ref().and_then(|acme| acme.wildcard.as_ref());
@@ -147,7 +149,9 @@ pub(super) fn warn(state: &State, names: Naming<'_>, out: &mut Warnings) {
             &message,
             texts::order_again().colon(&"scpctl app settings set --acme-wildcard --wait"),
         );
-    } else if let Some(message) = expiry(state.time, settings.wildcard.as_ref(), order.is_some(), &host) {
+    } else if let Some(message) =
+        expiry_message(state.time, settings.wildcard.as_ref(), order.is_some(), &host)
+    {
         out.add(
             "route_certificate",
             message,
@@ -182,12 +186,18 @@ fn warn_of_app(state: &State, app: AppRecord<'_>, names: Naming<'_>, out: &mut W
 
 /// Returns a warning if a certificate has expired or is about to. ACME certificates get no advance notice,
 /// because they may last only days, and are renewed in time.
-fn expiry(now: Timestamp, issued: Option<&Issued>, is_acme: bool, host: &dyn Display) -> Option<Text> {
+fn expiry_message(
+    now: Timestamp,
+    issued: Option<&Issued>,
+    is_acme: bool,
+    host: &dyn Display,
+) -> Option<Text> {
     let notice_ms = if is_acme { 0 } else { EXPIRY_NOTICE_MS };
     let end = issued.map(|issued| issued.not_after).filter(|end| end.since_ms(now) <= notice_ms)?;
     let time = v1::Time::from(end);
-    Some(match end <= now {
-        true => terms::certificate_expired_at(host, &time),
-        false => terms::certificate_expires_at(host, &time),
-    })
+    if end <= now {
+        Some(terms::certificate_expired_at(host, &time))
+    } else {
+        Some(terms::certificate_expires_at(host, &time))
+    }
 }

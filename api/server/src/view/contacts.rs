@@ -28,24 +28,24 @@ pub(super) fn warn(state: &State, quorum: Quorum, seen: &Seen, out: &mut Warning
     for (node, contact) in up.take(WARNINGS_EACH) {
         let name = node.profile.name.as_str();
         match contact {
-            Contact::Silent(since) => silent(state, node, *since, seen.at, out),
+            Contact::Silent(since) => warn_of_silence(state, node, *since, seen.at, out),
             Contact::Answers(None) => {}
             Contact::Answers(Some(standing)) => {
                 if quorum == Quorum::Reached {
-                    follows(node, standing, seen, out);
+                    warn_of_replication(node, standing, seen, out);
                 }
                 if standing.starts_guests {
-                    starts_guests(name, out);
+                    warn_of_libvirt_guests(name, out);
                 }
                 super::encryption::warn(state, seen, name, standing, out);
-                failures(state, name, standing, seen.naming(), out);
+                warn_of_failures(state, name, standing, seen.naming(), out);
             }
         }
     }
 }
 
 /// Warns of what keeps failing on a node, except for failures caused by its lack of the encryption keys.
-fn failures(state: &State, node: &str, standing: &Standing, names: Naming<'_>, out: &mut Warnings) {
+fn warn_of_failures(state: &State, node: &str, standing: &Standing, names: Naming<'_>, out: &mut Warnings) {
     let is_locked = standing.keys.is_locked;
     for service in &standing.failing_services {
         let needs_key = NEED_KEYS.contains(&service.name.as_str());
@@ -66,9 +66,9 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Naming<'_>, o
             )
             .about(node);
         } else if service.name == scp_backend::STOPPED_DISKS_SERVICE {
-            temporary_files_stopped(state, node, service, names, out);
+            warn_of_temporary_files(state, node, service, names, out);
         } else if !(service.name == UNLOCK_SERVICE || (is_locked && needs_key)) {
-            service_fails(node, service, out);
+            warn_of_failing_service(node, service, out);
         }
     }
 
@@ -76,12 +76,12 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Naming<'_>, o
         let needs_key = matches!(failing.subject, OpSubject::Unit(Unit::Replica(id) | Unit::Head(id))
             if state.spec_of::<Volume>(id).is_some_and(|volume| volume.is_encrypted));
         if !(is_locked && needs_key) {
-            fails(state, node, failing, names, out);
+            warn_of_failing_op(state, node, failing, names, out);
         }
     }
 }
 
-fn silent(state: &State, node: &Node, since: Option<Timestamp>, now: Timestamp, out: &mut Warnings) {
+fn warn_of_silence(state: &State, node: &Node, since: Option<Timestamp>, now: Timestamp, out: &mut Warnings) {
     let name = &node.profile.name;
     let message = terms::does_not_answer(&name);
     let remedy = texts::see_whether_runs_connected().then(&texts::on(&name).colon(&"systemctl status scpd"));
@@ -94,7 +94,7 @@ fn silent(state: &State, node: &Node, since: Option<Timestamp>, now: Timestamp, 
     }
 }
 
-fn temporary_files_stopped(
+fn warn_of_temporary_files(
     state: &State,
     node: &str,
     service: &ServiceHealth,
@@ -111,7 +111,7 @@ fn temporary_files_stopped(
     out.add_coded("temporary_files_stopped", &message, &remedy).about(node);
 }
 
-fn service_fails(node: &str, service: &ServiceHealth, out: &mut Warnings) {
+fn warn_of_failing_service(node: &str, service: &ServiceHealth, out: &mut Warnings) {
     let name = &service.name;
     let why = service.error.as_deref().unwrap_or_default();
     let times = plural(service.failures_in_a_row, Noun::Time);
@@ -120,13 +120,13 @@ fn service_fails(node: &str, service: &ServiceHealth, out: &mut Warnings) {
     out.add("service_failing", message, remedy).about(format!("{node}:{name}"));
 }
 
-fn starts_guests(name: &str, out: &mut Warnings) {
+fn warn_of_libvirt_guests(name: &str, out: &mut Warnings) {
     let message = texts::libvirt_guests_on_would_start(&name);
     let remedy = texts::on(&name).colon(&"echo ON_BOOT=ignore >> /etc/default/libvirt-guests");
     out.add("libvirt_starts_guests", message, remedy).about(name);
 }
 
-fn follows(node: &Node, standing: &Standing, seen: &Seen, out: &mut Warnings) {
+fn warn_of_replication(node: &Node, standing: &Standing, seen: &Seen, out: &mut Warnings) {
     let name = &node.profile.name;
     let uptime_ms = || Some(seen.live.get(&node.id)?.uptime_s? * 1000);
     if let Some(why) = &standing.read_only {
@@ -145,7 +145,7 @@ fn follows(node: &Node, standing: &Standing, seen: &Seen, out: &mut Warnings) {
 
 /// Warns of an op that keeps failing on a node. VMs and databases are skipped, because they report their own
 /// failures.
-fn fails(state: &State, node: &str, failing: &Failing, names: Naming<'_>, out: &mut Warnings) {
+fn warn_of_failing_op(state: &State, node: &str, failing: &Failing, names: Naming<'_>, out: &mut Warnings) {
     let Failing { subject, tries, why } = failing;
     let volume = |id| state.resources.get(&ResourceKey { kind: Kind::Volume, id });
     let (id, what, remedy) = match subject {

@@ -36,8 +36,8 @@ pub(super) fn warn(state: &State, names: Naming<'_>, out: &mut Warnings) {
             continue;
         }
 
-        let primary = status.primary.and_then(|primary| Some((primary, status.members.get(&primary)?)));
-        if let Some(message) = primary.and_then(|(_, member)| member.message.as_ref()) {
+        let primary = status.primary.and_then(|node| status.members.get(&node));
+        if let Some(message) = primary.and_then(|member| member.message.as_ref()) {
             let name = names.of(&resource.name, resource.id);
             let argument = names.argument(&resource.name, resource.id);
             let remedy = core_texts::see_members().colon(&format!("scpctl db show {argument}"));

@@ -42,9 +42,9 @@ pub(super) fn affected(state: &State, impact: &Impact, names: Names) -> Vec<v1::
         }
     };
 
-    let mut all: Vec<v1::AffectedService> = impact.effects.iter().map(describe).collect();
-    all.sort_by_key(|service| (service.effect, service.cause == EffectCause::Dependency));
-    all
+    let mut services: Vec<v1::AffectedService> = impact.effects.iter().map(describe).collect();
+    services.sort_by_key(|service| (service.effect, service.cause == EffectCause::Dependency));
+    services
 }
 
 fn kind(state: &State, service: Subject) -> &'static str {

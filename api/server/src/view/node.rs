@@ -14,11 +14,14 @@ use super::{added_disk, overcommit, resources};
 use crate::v1;
 
 pub(crate) fn phase(node: &Node) -> v1::NodePhase {
-    match (node.is_up(), node.draining, node.schedulable) {
-        (false, _, _) => v1::NodePhase::Down,
-        (true, true, _) => v1::NodePhase::Draining,
-        (true, false, false) => v1::NodePhase::Cordoned,
-        (true, false, true) => v1::NodePhase::Up,
+    if !node.is_up() {
+        v1::NodePhase::Down
+    } else if node.draining {
+        v1::NodePhase::Draining
+    } else if node.schedulable {
+        v1::NodePhase::Up
+    } else {
+        v1::NodePhase::Cordoned
     }
 }
 
@@ -53,7 +56,7 @@ fn engines(state: &State, node: &Node) -> Vec<String> {
     engines.map(|(engine, version)| format!("{} {version}", engine.word())).collect()
 }
 
-pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Option<&LiveNode>) -> v1::Node {
+pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, report: Option<&LiveNode>) -> v1::Node {
     let compute = match &node.profile.compute {
         Compute::Kvm => v1::ComputeKind::Kvm,
         Compute::Tcg => v1::ComputeKind::Tcg,
@@ -101,15 +104,15 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
         offered: resources(state.offered(node)),
         allocated: resources(state.allocated_on(node.id)),
         free: resources(state.free(node)),
-        vms: vms(state, node),
+        vms: count_vms(state, node),
         engines: engines(state, node),
         database_members: members.count() as u64,
-        database_primaries: primaries(state, node.id),
-        app_instances: instances(state, node.id),
-        shares_served: shares_served(state, node),
+        database_primaries: count_primaries(state, node.id),
+        app_instances: count_instances(state, node.id),
+        shares_served: count_shares_served(state, node),
         disks: state
             .disks_on(node.id)
-            .map(|(id, disk)| added_disk(state, node.id, id, disk, said, Names::Withheld))
+            .map(|(id, disk)| added_disk(state, node.id, id, disk, report, Names::Withheld))
             .map(|disk| v1::Disk { waits_for: Vec::new(), ..disk })
             .collect(),
         orphans: node
@@ -119,23 +122,24 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
             .collect(),
         public_key: scp_model::Digest(node.public_key.0).to_string(),
         joined_at: node.joined_at.into(),
-        live: said.map(live),
+        live: report.map(live),
     }
 }
 
 /// Counts a node's VMs. During a drain this includes guests that are still shutting down, because the user
 /// switches the server off as soon as the count is zero.
-fn vms(state: &State, node: &Node) -> u64 {
+fn count_vms(state: &State, node: &Node) -> u64 {
     let is_awaited = node.draining && node.is_up();
     let leaving = state.evictions_on(node.id).filter(|eviction| is_awaited && eviction.vm().is_some());
     (state.vms_on(node.id).count() + leaving.count()) as u64
 }
 
 /// Counts the shares that a node serves. During a drain this includes iSCSI exports, which must move too.
-fn shares_served(state: &State, node: &Node) -> u64 {
+fn count_shares_served(state: &State, node: &Node) -> u64 {
     let served = state.storage.volumes.iter().filter(|(_, status)| status.server == Some(node.id));
-    served.filter(|(id, _)| state.is_share_in_use(**id) || node.draining && state.needs_server(**id)).count()
-        as u64
+    let awaited =
+        served.filter(|(id, _)| state.is_share_in_use(**id) || (node.draining && state.needs_server(**id)));
+    awaited.count() as u64
 }
 
 pub(crate) fn join_token(state: &State, token: &JoinToken) -> v1::JoinToken {
@@ -161,13 +165,12 @@ pub(crate) fn applicant(applicant: &Applicant) -> v1::JoinApplicant {
 
 /// Counts the database primaries on a node, which a drain waits for. Databases in the trash do not count,
 /// because they have no clients.
-fn primaries(state: &State, node: NodeId) -> u64 {
+fn count_primaries(state: &State, node: NodeId) -> u64 {
     let in_use = state
         .resources_of(scp_model::Kind::Database)
         .filter_map(|resource| state.storage.databases.get(&resource.id));
-    in_use
-        .filter(|status| writer(status, |id| state.nodes.get(&id).is_some_and(Node::is_up)) == Some(node))
-        .count() as u64
+    let is_up = |id: NodeId| state.nodes.get(&id).is_some_and(Node::is_up);
+    in_use.filter(|status| writer(status, is_up) == Some(node)).count() as u64
 }
 
 /// Returns the node of a database's primary. During an election, returns the former primary's node unless it
@@ -177,7 +180,7 @@ fn writer(status: &DatabaseStatus, is_up: impl Fn(NodeId) -> bool) -> Option<Nod
     status.primary.or(status.former.filter(is_candidate))
 }
 
-fn instances(state: &State, node: NodeId) -> u64 {
+fn count_instances(state: &State, node: NodeId) -> u64 {
     let units = state.units_on(node).chain(state.evictions_on(node).map(|eviction| eviction.unit));
     units.filter(|unit| matches!(unit, scp_model::Unit::Instance(_))).count() as u64
 }

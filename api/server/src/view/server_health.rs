@@ -25,22 +25,19 @@ use crate::texts;
 pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     let mut problems = Vec::new();
     for node in state.nodes_up().filter(|node| seen.answers(node.id)) {
-        problems.extend(
-            seen.live
-                .get(&node.id)
-                .into_iter()
-                .flat_map(|live| &live.problems)
-                .map(|problem| (problem, node)),
-        );
+        let Some(live) = seen.live.get(&node.id) else { continue };
+        for problem in &live.problems {
+            problems.push((problem, node));
+        }
     }
 
     problems.sort_by_key(|(problem, node)| (*problem, &node.profile.name));
-    uplinks(state, out);
+    warn_of_uplinks(state, out);
 
     for (problem, node) in problems.iter().take(WARNINGS_EACH) {
-        of_server(state, node, problem, out);
+        warn_of_server(state, node, problem, out);
     }
-    city_wide(&problems, out);
+    warn_city_wide(&problems, out);
 }
 
 /// What `storage list` shows for a disk that hangs or is slow.
@@ -67,7 +64,7 @@ fn disk_names(state: &State, node: &Node, disk: Option<u32>) -> Option<(Text, St
 }
 
 /// Adds the warning about a problem of one server.
-fn of_server(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warnings) {
+fn warn_of_server(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warnings) {
     let name = &node.profile.name;
     let peer = |address: &IpAddr| {
         state
@@ -145,22 +142,22 @@ fn of_server(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warn
             let remedy = texts::set_mtu_at_least_1500().colon(&"ip link");
             out.add("tunnel_blocked", message, remedy).about(name).critical();
         }
-        // `city_wide` warns of these once for all servers.
+        // `warn_city_wide` warns of these once for all servers.
         ServerProblem::FrequentElections { .. } | ServerProblem::Emulation => {}
     }
 }
 
 /// Adds a single warning for each problem that usually affects all servers.
-fn city_wide(problems: &[(&ServerProblem, &Node)], out: &mut Warnings) {
+fn warn_city_wide(problems: &[(&ServerProblem, &Node)], out: &mut Warnings) {
     let mut elections = 0;
     let mut emulating = Vec::new();
-    let mut first = None;
+    let mut first_emulating = None;
     for (problem, node) in problems {
         match problem {
             ServerProblem::FrequentElections { count } => elections = elections.max(*count),
             ServerProblem::Emulation => {
                 emulating.push(node.profile.name.to_string());
-                first.get_or_insert(&node.profile.name);
+                first_emulating.get_or_insert(&node.profile.name);
             }
             _ => {}
         }
@@ -172,14 +169,14 @@ fn city_wide(problems: &[(&ServerProblem, &Node)], out: &mut Warnings) {
         out.add("frequent_elections", message, remedy);
     }
 
-    if let Some(name) = first {
+    if let Some(name) = first_emulating {
         let message = texts::kvm_does_not_work_on(&named(&emulating));
         let remedy = texts::enable_virtualisation_in_firmware_or(&name).colon(&"systemctl restart scpd");
         out.add("emulation", message, remedy);
     }
 }
 
-fn uplinks(state: &State, out: &mut Warnings) {
+fn warn_of_uplinks(state: &State, out: &mut Warnings) {
     for (resource, external) in state.each::<ExternalNetwork>() {
         let dead =
             state.nodes_up().filter_map(|node| Some((node, state.uplink_fault(node.id, resource.id)?)));
@@ -196,9 +193,10 @@ fn uplinks(state: &State, out: &mut Warnings) {
             };
 
             let message = texts::cut_off_from_external_network(&name, &network, &cause);
-            let next = match state.must_avoid_uplink(node.id, resource.id) {
-                true => texts::vm_own_floating_ip_moves().colon(&format!("scpctl node drain {name}")),
-                false => texts::on(&name).colon(&"ip link"),
+            let next = if state.must_avoid_uplink(node.id, resource.id) {
+                texts::vm_own_floating_ip_moves().colon(&format!("scpctl node drain {name}"))
+            } else {
+                texts::on(&name).colon(&"ip link")
             };
             let remedy = texts::check_cable_switch_port_vlans(&next);
             out.add("uplink_down", message, remedy).about(format!("{name}:{network}")).critical();

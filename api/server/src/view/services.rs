@@ -38,7 +38,7 @@ pub(crate) fn counts(services: &[Checked], kind: ServiceKind) -> v1::ServiceCoun
     let mut counts = v1::ServiceCounts::default();
     for checked in services.iter().filter(|checked| checked.service.kind == kind) {
         counts.total += 1;
-        *match checked.verdict.state {
+        let count = match checked.verdict.state {
             ServiceState::Down => &mut counts.down,
             ServiceState::Degraded => &mut counts.degraded,
             ServiceState::Maintenance => &mut counts.maintenance,
@@ -46,7 +46,8 @@ pub(crate) fn counts(services: &[Checked], kind: ServiceKind) -> v1::ServiceCoun
             ServiceState::Paused => &mut counts.paused,
             ServiceState::Starting => &mut counts.starting,
             ServiceState::Working => &mut counts.working,
-        } += 1;
+        };
+        *count += 1;
     }
     counts
 }
@@ -101,25 +102,39 @@ pub(super) fn warn(services: &[Checked], names: Naming<'_>, out: &mut Warnings) 
     }
 
     let failing = services.iter().filter(|checked| checked.verdict.state < ServiceState::Unchecked);
-    of_each_project(failing).for_each(|checked| warn_of_failure(checked, names, out));
-    let changed = services.iter().filter(|checked| checked.verdict.concern.is_some());
-    of_each_project(changed).for_each(|checked| warn_of_concern(checked, names, out));
+    for checked in of_each_project(failing) {
+        warn_of_failure(checked, names, out);
+    }
 
+    let changed = services.iter().filter(|checked| checked.verdict.concern.is_some());
+    for checked in of_each_project(changed) {
+        warn_of_concern(checked, names, out);
+    }
+
+    warn_of_unchecked(services, names, out);
+}
+
+/// Adds one warning for all services that could not be checked.
+fn warn_of_unchecked(services: &[Checked], names: Naming<'_>, out: &mut Warnings) {
     let unchecked: Vec<_> =
         services.iter().filter(|checked| checked.verdict.state == ServiceState::Unchecked).collect();
-    let describe = |Checked { service, result, .. }: &&Checked| {
-        let name = names.of(&service.name, &service.id);
-        terms::remark(&service.kind.named(&name), &names.words(&result.reason))
-    };
-    if !unchecked.is_empty() {
-        let list: Vec<Text> = unchecked.iter().map(describe).collect();
-        let message = texts::could_not_be_checked(&plural(list.len() as u64, Noun::Service), &named(&list));
-        let remedy = match unchecked.iter().all(|checked| checked.result.needs_upgrade) {
-            true => core_texts::finish_upgrade_see_each_server().colon(&"scpctl node list"),
-            false => texts::fix_any_warning_about_their().colon(&"scpctl status"),
-        };
-        out.add("services_unchecked", message, remedy);
+    if unchecked.is_empty() {
+        return;
     }
+
+    let mut list: Vec<Text> = Vec::new();
+    for Checked { service, result, .. } in &unchecked {
+        let name = names.of(&service.name, &service.id);
+        list.push(terms::remark(&service.kind.named(&name), &names.words(&result.reason)));
+    }
+
+    let message = texts::could_not_be_checked(&plural(list.len() as u64, Noun::Service), &named(&list));
+    let remedy = if unchecked.iter().all(|checked| checked.result.needs_upgrade) {
+        core_texts::finish_upgrade_see_each_server().colon(&"scpctl node list")
+    } else {
+        texts::fix_any_warning_about_their().colon(&"scpctl status")
+    };
+    out.add("services_unchecked", message, remedy);
 }
 
 fn warn_of_failure(checked: &Checked, names: Naming<'_>, out: &mut Warnings) {
@@ -180,9 +195,10 @@ fn warn_of_usage(share: &Service, usage: &ShareUsage, names: Naming<'_>, out: &m
     let id = &share.id;
     let name = names.of(&share.name, id);
     let (space, inodes) = percentages(usage);
-    let message = match inodes > space {
-        true => texts::share_uses_inodes_one_for(&name, &inodes),
-        false => terms::share_uses_space(&name, &space),
+    let message = if inodes > space {
+        texts::share_uses_inodes_one_for(&name, &inodes)
+    } else {
+        terms::share_uses_space(&name, &space)
     };
 
     let remedy = core_texts::enlarge()

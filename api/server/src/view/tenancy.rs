@@ -2,9 +2,9 @@
 
 use scp_api_core::view::{labels_of, node_reference, project_reference};
 use scp_model::{
-    Kind, Subject,
+    Kind, NodeId, Subject,
     compliance::holding::Holding,
-    image::{IMAGE_REPLICAS, Image, ImageFormat, ReplicaStatus, Visibility},
+    image::{IMAGE_REPLICAS, Image, ImageFormat, Pending, ReplicaStatus, Visibility},
     node::Node,
     tenancy::{ApiToken, CityRole, Department, Keypair, Project, ProjectRole, Quota, User},
     vm::flavor::Flavor,
@@ -183,7 +183,7 @@ fn holding_volume<'a>(state: &'a State, image: &Image) -> Option<&'a scp_model::
     if image.is_in_replicas() { state.storage.volumes.get(&image.source?.volume) } else { None }
 }
 
-fn snapshot_holders<'a>(state: &'a State, image: &'a Image) -> impl Iterator<Item = &'a scp_model::NodeId> {
+fn snapshot_holders<'a>(state: &'a State, image: &'a Image) -> impl Iterator<Item = &'a NodeId> {
     let snapshot = if image.is_in_replicas() { state.snapshot_of(image) } else { None };
     snapshot.into_iter().flat_map(|snapshot| &snapshot.holders)
 }
@@ -200,20 +200,22 @@ pub(crate) fn image_phase(state: &State, image: &Image) -> v1::ImagePhase {
     }
 }
 
-pub fn image(state: &State, image: &Image) -> v1::Image {
-    let replica = |(node, status): (&scp_model::NodeId, &ReplicaStatus)| {
-        let (state_of, message, at) = match status {
-            ReplicaStatus::Assigned => (v1::ReplicaState::Assigned, None, None),
-            ReplicaStatus::Held => (v1::ReplicaState::Held, None, None),
-            ReplicaStatus::Failed { message, at } => {
-                (v1::ReplicaState::Failed, Some(message.clone()), Some((*at).into()))
-            }
-        };
-        v1::Replica { node: node_reference(state, *node), state: state_of, message, at }
+fn replica_view(state: &State, node: NodeId, status: &ReplicaStatus) -> v1::Replica {
+    let (replica_state, message, at) = match status {
+        ReplicaStatus::Assigned => (v1::ReplicaState::Assigned, None, None),
+        ReplicaStatus::Held => (v1::ReplicaState::Held, None, None),
+        ReplicaStatus::Failed { message, at } => {
+            (v1::ReplicaState::Failed, Some(message.clone()), Some((*at).into()))
+        }
     };
+    v1::Replica { node: node_reference(state, node), state: replica_state, message, at }
+}
 
+pub fn image(state: &State, image: &Image) -> v1::Image {
     let held = ReplicaStatus::Held;
     let in_replicas = snapshot_holders(state, image).map(|node| (node, &held));
+    let is_uefi = state.compute.uefi_images.contains(&image.id);
+
     v1::Image {
         id: image.id.to_string(),
         labels: labels_of(state, Subject::Image(image.id)),
@@ -237,22 +239,24 @@ pub fn image(state: &State, image: &Image) -> v1::Image {
         replicas_held: replicas_held(state, image),
         replicas_wanted: replicas_wanted(state, image),
         replicas_possible: Some(replicas_possible(state, image)),
-        replicas: image.replicas.iter().chain(in_replicas).map(replica).collect(),
+        replicas: image
+            .replicas
+            .iter()
+            .chain(in_replicas)
+            .map(|(node, status)| replica_view(state, *node, status))
+            .collect(),
         in_replicas: image.is_in_replicas(),
         expires_at: image.expires_at().map(Into::into),
         snapshot_mib: state.snapshot_of(image).map(|snapshot| snapshot.saved_mib),
         created_at: image.created_at.into(),
-        firmware: match state.compute.uefi_images.contains(&image.id) {
-            true => v1::Firmware::Uefi,
-            false => v1::Firmware::Bios,
-        },
+        firmware: if is_uefi { v1::Firmware::Uefi } else { v1::Firmware::Bios },
         boot_obstacle: None,
         data_class: Some(state.class_of_image(image.id).to_string()),
         pending: image.pending.as_ref().and_then(|pending| match pending {
-            scp_model::image::Pending::Queued => Some("queued".into()),
-            scp_model::image::Pending::Saving { .. } => Some("saving".into()),
-            scp_model::image::Pending::Failed { why } => Some(format!("failed: {why}")),
-            scp_model::image::Pending::InReplicas => None,
+            Pending::Queued => Some("queued".into()),
+            Pending::Saving { .. } => Some("saving".into()),
+            Pending::Failed { why } => Some(format!("failed: {why}")),
+            Pending::InReplicas => None,
         }),
         protected: image.settings.is_protected,
         deactivated: image.settings.is_deactivated,

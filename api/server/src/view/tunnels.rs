@@ -31,11 +31,8 @@ pub(crate) fn without_wireguard(state: &State) -> Option<Text> {
 /// Names the nodes that may still send unencrypted traffic. A node that is down counts, because its server
 /// may keep running without `scpd`.
 fn unconfirmed(state: &State) -> Option<Text> {
-    names(
-        state
-            .tunnel_nodes()
-            .filter(|node| !node.tunnels.as_ref().is_some_and(|tunnels| tunnels.blocks_clear_text)),
-    )
+    let is_confirmed = |node: &Node| node.tunnels.as_ref().is_some_and(|tunnels| tunnels.blocks_clear_text);
+    names(state.tunnel_nodes().filter(|node| !is_confirmed(node)))
 }
 
 pub(super) fn encryption(state: &State) -> v1::TunnelEncryption {
@@ -98,23 +95,25 @@ pub(super) fn warn(state: &State, out: &mut Warnings) {
 }
 
 pub(super) fn note(state: &State) -> Option<Text> {
-    let has_tunnels = state.nodes.len() > 1 && state.resources_of(Kind::Port).next().is_some();
-    let can_encrypt = state.tunnel_nodes().next().is_some() && without_wireguard(state).is_none();
-    let is_copied = |node: &Node| {
-        node.tunnels.as_ref().is_some_and(|tunnels| tunnels.mirror.is_some() || tunnels.sflow.is_some())
-    };
-    match state.tunnel_encryption() {
-        TunnelEncryption::On => state
-            .nodes
-            .values()
-            .any(is_copied)
-            .then(|| texts::some_servers_copy_traffic_vms().colon(&"scpctl network encryption")),
-        _ if !has_tunnels => None,
-        TunnelEncryption::Off | TunnelEncryption::Undecided if can_encrypt => {
-            Some(texts::traffic_between_vms_on_different().colon(&"scpctl network encryption on"))
+    if state.tunnel_encryption() == TunnelEncryption::On {
+        let is_copied = |node: &Node| {
+            node.tunnels.as_ref().is_some_and(|tunnels| tunnels.mirror.is_some() || tunnels.sflow.is_some())
+        };
+        if !state.nodes.values().any(is_copied) {
+            return None;
         }
-        TunnelEncryption::Off | TunnelEncryption::Undecided => Some(
-            texts::traffic_between_vms_on_different().colon(&texts::restrict_access_to_servers_network()),
-        ),
+        return Some(texts::some_servers_copy_traffic_vms().colon(&"scpctl network encryption"));
+    }
+
+    let has_tunnels = state.nodes.len() > 1 && state.resources_of(Kind::Port).next().is_some();
+    if !has_tunnels {
+        return None;
+    }
+
+    let can_encrypt = state.tunnel_nodes().next().is_some() && without_wireguard(state).is_none();
+    if can_encrypt {
+        Some(texts::traffic_between_vms_on_different().colon(&"scpctl network encryption on"))
+    } else {
+        Some(texts::traffic_between_vms_on_different().colon(&texts::restrict_access_to_servers_network()))
     }
 }

@@ -28,8 +28,8 @@ use crate::{
 
 /// The projects whose backups the caller may see. A name also selects the deleted projects that had it.
 pub(crate) fn projects(call: &Call, wanted: Option<&str>) -> Result<BTreeMap<ProjectId, Name>, Problem> {
-    let mut all = call.state.deleted_projects_with_backups();
-    all.retain(|id, name| {
+    let mut visible = call.state.deleted_projects_with_backups();
+    visible.retain(|id, name| {
         call.allowed(Action::ResourceRead, Scope::Project(*id))
             && wanted.is_none_or(|wanted| wanted == name.as_str() || wanted == id.to_string())
     });
@@ -40,14 +40,16 @@ pub(crate) fn projects(call: &Call, wanted: Option<&str>) -> Result<BTreeMap<Pro
             call.may(Action::ResourceRead, Scope::Project(project.id))?;
             vec![project.id]
         }
-        Some(Err(problem)) if all.is_empty() => return Err(problem),
+        Some(Err(problem)) if visible.is_empty() => return Err(problem),
         Some(Err(_)) => Vec::new(),
     };
 
-    all.extend(
-        present.into_iter().filter_map(|id| Some((id, call.state.name_of(Subject::Project(id))?.clone()))),
-    );
-    Ok(all)
+    for id in present {
+        if let Some(name) = call.state.name_of(Subject::Project(id)) {
+            visible.insert(id, name.clone());
+        }
+    }
+    Ok(visible)
 }
 
 /// Finds a restore point. The caller has limited the query to permitted projects.
@@ -84,19 +86,22 @@ fn point_in<'a>(state: &'a State, query: &RestoreQuery<'_>) -> Result<RestorePoi
                 .remedy(texts::see_restore_points().colon(&format!("scpctl backup list {}", query.name)))
         }
         Unresolved::Ambiguous(points) => {
-            let choices = points.iter().map(|point| {
-                let subject = point.object.subject;
-                let backup = &point.entry.backup;
-                let project = backup.project.as_ref().map_or("", |(_, name)| name.as_str());
-                let fate = if state.saved_object(subject).is_some() { "exists" } else { "deleted" };
-                let at = v1::Time(point.at);
-                let mib = backup.data_bytes.div_ceil(1 << 20);
-                format!("{} (project {project}, {fate}, {mib} MiB at {at})", subject.id())
-            });
+            let choices: Vec<String> = points.iter().map(|point| describe_choice(state, point)).collect();
             Problem::new(Code::Ambiguous, texts::several_objects_with_backups_or(&what))
-                .remedy(texts::use_one_their_ids(&choices.collect::<Vec<_>>().join("; ")))
+                .remedy(texts::use_one_their_ids(&choices.join("; ")))
         }
     })
+}
+
+/// Describes a restore point so that a user can tell its object from others of the same name.
+fn describe_choice(state: &State, point: &RestorePoint<'_>) -> String {
+    let subject = point.object.subject;
+    let backup = &point.entry.backup;
+    let project = backup.project.as_ref().map_or("", |(_, name)| name.as_str());
+    let fate = if state.saved_object(subject).is_some() { "exists" } else { "deleted" };
+    let at = v1::Time(point.at);
+    let mib = backup.data_bytes.div_ceil(1 << 20);
+    format!("{} (project {project}, {fate}, {mib} MiB at {at})", subject.id())
 }
 
 pub(crate) async fn list_service_backups(
@@ -116,16 +121,23 @@ pub(crate) async fn list_service_backups(
 pub(crate) async fn forget_backups(call: Call, Body(body): Body<v1::BackupsForget>) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
     let mut snapshots = 0;
-    for (target, change, count) in forgetting(&call, &body)? {
-        call.step().commit(command(&target, change)).await?;
-        snapshots += count;
+    for deletion in plan_forgetting(&call, &body)? {
+        call.step().commit(command(&deletion.target, deletion.change)).await?;
+        snapshots += deletion.snapshots;
     }
     call.ok(&v1::BackupsForgotten { snapshots })
 }
 
-/// Plans the deletion of the requested backups. Returns, for each backup target, the change to commit and the
-/// number of snapshots that it deletes.
-fn forgetting(call: &Call, body: &v1::BackupsForget) -> Result<Vec<(Name, TargetChange, u64)>, Problem> {
+/// The deletion of backups from one backup target.
+struct Deletion {
+    target: Name,
+    change: TargetChange,
+    /// How many snapshots the change deletes.
+    snapshots: u64,
+}
+
+/// Plans the deletion of the requested backups.
+fn plan_forgetting(call: &Call, body: &v1::BackupsForget) -> Result<Vec<Deletion>, Problem> {
     let kind = SavedKind::from_word(&body.kind);
     let kind =
         kind.ok_or_else(|| Problem::invalid_field("kind", "is app, vm, db, share, volume or project"))?;
@@ -161,15 +173,19 @@ fn forgetting(call: &Call, body: &v1::BackupsForget) -> Result<Vec<(Name, Target
     let mut histories = call.state.backup_histories(project);
     histories.retain(|history| {
         from.as_ref().is_none_or(|from| history.key.target == *from)
-            && !history.entries(objects[0]).is_empty()
+            && !history.entries(point.object.subject).is_empty()
     });
 
-    let changes = histories.iter().map(|history| {
+    let deletions = histories.iter().map(|history| {
         let entries = history.repository.catalog.values();
         let count = entries
             .filter(|entry| kind == SavedKind::Project || objects.contains(&entry.backup.item.subject))
             .count();
-        (history.key.target.clone(), TargetChange::Forget { project, objects: objects.clone() }, count as u64)
+        Deletion {
+            target: history.key.target.clone(),
+            change: TargetChange::Forget { project, objects: objects.clone() },
+            snapshots: count as u64,
+        }
     });
-    Ok(changes.collect())
+    Ok(deletions.collect())
 }

@@ -43,13 +43,13 @@ pub(crate) async fn read_backup_files(call: Call, Params(query): Params<v1::Back
     let request = FilesRequest {
         repository: point.repository.clone(),
         object: point.object.clone(),
-        volumes: volumes(&call, &point, &query)?,
+        volumes: select_volumes(&call, &point, &query)?,
         partition: query.partition,
         path: query.path.clone(),
         is_listing: query.list,
     };
 
-    for subject in audited(&call, project, &request.volumes) {
+    for subject in audited_subjects(&call, project, &request.volumes) {
         call.look(if query.list { Access::Content } else { Access::Export }, subject).await?;
     }
 
@@ -81,10 +81,13 @@ fn find_point<'a>(call: &'a Call, query: &v1::BackupFilesQuery) -> Result<Restor
     let mut points = Vec::new();
     let mut missing = None;
     for kind in [SavedKind::App, SavedKind::Share, SavedKind::Vm, SavedKind::Volume] {
+        // Ignore a volume if another object has matched, because a disk can have the same name as its VM.
+        if kind == SavedKind::Volume && !points.is_empty() {
+            continue;
+        }
+
         let query = RestoreQuery { kind, name, projects: &projects, to, from: from.as_ref() };
         match call.state.restore_point(&query) {
-            // Ignore a volume if another object has matched, because a disk can have the same name as its VM.
-            _ if kind == SavedKind::Volume && !points.is_empty() => {}
             Ok(point) => points.push(point),
             Err(Unresolved::NoBackup) => {}
             Err(Unresolved::NoPoint) => missing = missing.or(restore_point(call, &query).err()),
@@ -113,7 +116,7 @@ fn find_point<'a>(call: &'a Call, query: &v1::BackupFilesQuery) -> Result<Restor
 }
 
 /// Returns the backed-up volumes in which to look for the requested path.
-fn volumes(
+fn select_volumes(
     call: &Call,
     point: &RestorePoint<'_>,
     query: &v1::BackupFilesQuery,
@@ -165,7 +168,7 @@ fn subject_of(volume: &VolumeInBackup) -> Subject {
 }
 
 /// Returns the objects against which the file access is audited: each volume, or its project if the volume was deleted.
-fn audited(call: &Call, project: ProjectId, volumes: &[VolumeInBackup]) -> BTreeSet<Subject> {
+fn audited_subjects(call: &Call, project: ProjectId, volumes: &[VolumeInBackup]) -> BTreeSet<Subject> {
     let or_project = |subject: Subject| {
         if call.state.project_of(subject) == Some(project) { subject } else { Subject::Project(project) }
     };

@@ -34,23 +34,16 @@ impl Served for Alert {
 
     fn view(&self, state: &State, resource: &Resource) -> Self::View {
         let is_mail = self.address.starts_with("mailto:");
+        let address =
+            if is_mail { self.address.clone() } else { LoginUrl::read(&self.address).masked_password() };
+        let ongoing = self.told.iter().filter(|(_, told)| told.stage != AlertStage::Over);
+        let added_by = self.added_by.and_then(|id| state.tenancy.users.get(&id));
+
         v1::Alert {
-            address: if is_mail {
-                self.address.clone()
-            } else {
-                LoginUrl::read(&self.address).masked_password()
-            },
+            address,
             relay: self.relay.as_deref().map(|url| LoginUrl::read(url).masked_password()),
-            told: self
-                .told
-                .iter()
-                .filter(|(_, told)| told.stage != AlertStage::Over)
-                .map(|(id, _)| id.clone())
-                .collect(),
-            added_by: self
-                .added_by
-                .and_then(|id| state.tenancy.users.get(&id))
-                .map(|user| user.name.to_string()),
+            told: ongoing.map(|(id, _)| id.clone()).collect(),
+            added_by: added_by.map(|user| user.name.to_string()),
             paused: state.is_alert_paused(resource),
         }
     }
@@ -103,18 +96,15 @@ pub(super) fn note_user(call: &Call, spec: &mut Spec) -> Result<(), Problem> {
 }
 
 pub(crate) async fn test(call: Call, Path(name): Path<String>) -> Answer {
-    let found = call.find_resource(Kind::Alert, &name, None)?;
-    call.may(actions(Kind::Alert, found.project).manage, scope(found.project))?;
-    if let Some(project) = found.project {
+    let resource = call.find_resource(Kind::Alert, &name, None)?;
+    call.may(actions(Kind::Alert, resource.project).manage, scope(resource.project))?;
+    if let Some(project) = resource.project {
         // Members must not be able to flood somebody's mailbox through the city's relay.
-        let attempt = call
-            .server
-            .shared
-            .throttle
-            .attempt(&format!("alerts of {project}"), Ipv4Addr::UNSPECIFIED.into());
+        let throttle = &call.server.shared.throttle;
+        let attempt = throttle.attempt(&format!("alerts of {project}"), Ipv4Addr::UNSPECIFIED.into());
         attempt.map_err(|wait| too_many("test messages of this project", wait))?;
     }
 
-    let alert = Alert::of(&found.spec).expect("it was looked for among its kind");
-    call.ok(&v1::AlertTest { failure: call.cluster().test_alert(alert, found.project).await.err() })
+    let alert = Alert::of(&resource.spec).expect("it was looked for among its kind");
+    call.ok(&v1::AlertTest { failure: call.cluster().test_alert(alert, resource.project).await.err() })
 }

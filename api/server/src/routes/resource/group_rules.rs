@@ -31,10 +31,11 @@ pub fn loose_range(text: &str) -> Option<IpRange> {
 
 /// One rule for each address family that the request covers.
 pub fn parse_rule(look: &Look<'_>, asked: &v1::GroupRule) -> Result<Vec<GroupRule>, Unusable> {
-    let protocol = match (spec::protocol(&asked.allow)?, asked.allow.contains([':', '/'])) {
-        (Protocol::Tcp { last, .. }, false) => Protocol::Tcp { first: 0, last },
-        (Protocol::Udp { last, .. }, false) => Protocol::Udp { first: 0, last },
-        (protocol, _) => protocol,
+    let names_ports = asked.allow.contains([':', '/']);
+    let protocol = match spec::protocol(&asked.allow)? {
+        Protocol::Tcp { last, .. } if !names_ports => Protocol::Tcp { first: 0, last },
+        Protocol::Udp { last, .. } if !names_ports => Protocol::Udp { first: 0, last },
+        protocol => protocol,
     };
 
     let text = asked.peer.as_deref().map(str::trim).filter(|text| !matches!(*text, "" | "any" | "anywhere"));
@@ -49,7 +50,10 @@ pub fn parse_rule(look: &Look<'_>, asked: &v1::GroupRule) -> Result<Vec<GroupRul
     };
 
     let named = asked.ipv6.map(|is_ipv6| if is_ipv6 { IpFamily::V6 } else { IpFamily::V4 });
-    let families = named.or(range.map(IpFamily::of)).map_or(IpFamily::BOTH.into(), |family| vec![family]);
+    let families = match named.or(range.map(IpFamily::of)) {
+        Some(family) => vec![family],
+        None => Vec::from(IpFamily::BOTH),
+    };
     let direction = if asked.egress { RuleDirection::Egress } else { RuleDirection::Ingress };
 
     let is_unusual =
@@ -88,7 +92,7 @@ pub(super) fn changed(
     body: &v1::SecurityGroupChange,
     invalid: &mut Invalid,
 ) -> Option<SecurityGroup> {
-    let has = |group: &SecurityGroup, rule: &GroupRule| {
+    let has_rule = |group: &SecurityGroup, rule: &GroupRule| {
         all_rules(id, group).iter().any(|(_, other)| other.duplicates(rule))
     };
     for asked in &body.remove_rules {
@@ -97,14 +101,14 @@ pub(super) fn changed(
             "the group has no such rule for {}; `scpctl security-group show` lists them",
             asked.allow
         );
-        invalid.check(rules.iter().any(|rule| has(&group, rule)), "remove_rules", why);
+        invalid.check(rules.iter().any(|rule| has_rule(&group, rule)), "remove_rules", why);
         group = without_rules(id, &group, |_, rule| rules.iter().any(|existing| existing.duplicates(rule)));
     }
 
     for asked in &body.add_rules {
         invalid.check(asked.id.is_none(), "add_rules", "the platform chooses the id of a rule");
         let mut rules = invalid.take("add_rules", parse_rule(look, asked))?;
-        rules.retain(|rule| !has(&group, rule));
+        rules.retain(|rule| !has_rule(&group, rule));
         invalid.check(!rules.is_empty(), "add_rules", texts::group_has_rule_for_already(&asked.allow));
         group.rules_by_id.extend(rules.into_iter().map(|rule| (rule_id(id, &rule), rule)));
     }

@@ -119,9 +119,9 @@ impl Made for IscsiExport {
             Some(text) => Some(invalid.take("external_network", look.find(Kind::ExternalNetwork, text))?),
             None => {
                 let mut networks = look.state.each::<ExternalNetwork>();
-                let around =
+                let containing =
                     networks.find(|(_, network)| address.is_some_and(|at| network.range.contains(at.into())));
-                around.map(|(network, _)| network.id)
+                containing.map(|(network, _)| network.id)
             }
         };
         Some(Spec::IscsiExport(Self { external, address, ..Self::new(volume?, allow?) }))
@@ -140,9 +140,9 @@ pub(crate) async fn iscsi_credentials(
     call.look(Access::Content, Subject::Resource(ResourceKey { kind: Kind::Volume, id: volume })).await?;
 
     // Prefer this node, which is known to have applied the export's creation.
-    let me = call.cluster().node();
-    let able = call.state.nodes_up().filter(|node| node.app_support.serves_iscsi);
-    let node = able.map(|node| node.id).min_by_key(|node| *node != me).unwrap_or(me);
+    let this_node = call.cluster().node();
+    let iscsi_nodes = call.state.nodes_up().filter(|node| node.app_support.serves_iscsi);
+    let node = iscsi_nodes.map(|node| node.id).min_by_key(|node| *node != this_node).unwrap_or(this_node);
     let password = call.cluster().call(node, GetChapPassword { export: export.id }, QUICK);
     let password = password.await?.map_err(ClusterError::refused)?;
     call.ok(&v1::ChapCredentials { user: CHAP_USER.into(), password })

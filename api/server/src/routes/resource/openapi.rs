@@ -19,7 +19,7 @@ use crate::v1::{
 const JSON: &str = "application/json";
 
 /// Adds the schema and all that it refers to, and returns its name.
-fn schema<S: ToSchema>(document: &mut OpenApi, name: String) -> String {
+fn add_schema<S: ToSchema>(document: &mut OpenApi, name: String) -> String {
     let mut parts = Vec::new();
     S::schemas(&mut parts);
     let schemas = &mut document.components.get_or_insert_default().schemas;
@@ -28,12 +28,12 @@ fn schema<S: ToSchema>(document: &mut OpenApi, name: String) -> String {
     name
 }
 
-fn operation(kind: &str, summary: String) -> OperationBuilder {
+fn operation(id: &str, summary: String) -> OperationBuilder {
     let problem = ContentBuilder::new().schema(Some(Ref::from_schema_name("Problem"))).build();
     let problem = ResponseBuilder::new().description("a problem").content(PROBLEM_JSON, problem);
     OperationBuilder::new()
         .tag("resources")
-        .operation_id(Some(kind))
+        .operation_id(Some(id))
         .summary(Some(summary))
         .response("default", problem)
 }
@@ -63,47 +63,46 @@ fn page_of(item: &str) -> RefOr<Schema> {
 pub(super) fn describe<T: Served>(document: &mut OpenApi) {
     let path = T::View::PATH;
     let word = T::View::WORD;
-    schema::<T::View>(document, T::View::name().into_owned());
+    add_schema::<T::View>(document, T::View::name().into_owned());
 
-    let view = schema::<Resource<T::View>>(document, format!("{}Resource", T::View::name()));
+    let view = add_schema::<Resource<T::View>>(document, format!("{}Resource", T::View::name()));
     let list = format!("{}List", T::View::name());
     document.components.get_or_insert_default().schemas.insert(list.clone(), page_of(&view));
 
-    let create = schema::<T::Create>(document, T::Create::name().into_owned());
-    let change = schema::<T::Change>(document, T::Change::name().into_owned());
+    let create = add_schema::<T::Create>(document, T::Create::name().into_owned());
+    let change = add_schema::<T::Change>(document, T::Change::name().into_owned());
     for body in [&create, &change] {
         add_labels(document, body);
     }
-    schema::<Problem>(document, "Problem".into());
+    add_schema::<Problem>(document, "Problem".into());
 
-    let one =
+    let item_response =
         |description: &str| ResponseBuilder::new().description(description).content(JSON, of_schema(&view));
     let body = |name: &str| RequestBodyBuilder::new().content(JSON, of_schema(name)).build();
     let id = |verb: &str| format!("{verb}_{}", path.replace('-', "_"));
-    let name = || {
+    let name_parameter = || {
         let parameter = ParameterBuilder::new().name("name").parameter_in(ParameterIn::Path);
         parameter.description(Some("id or name")).build()
     };
 
-    let all = format!("/v1/{path}");
-    let each = format!("/v1/{path}/{{name}}");
+    let collection_path = format!("/v1/{path}");
+    let item_path = format!("/v1/{path}/{{name}}");
     let mut add = |path: &str, method, operation: OperationBuilder| {
         document.paths.add_path_operation(path, vec![method], operation);
     };
-    let query = |parameters: Vec<utoipa::openapi::path::Parameter>| parameters;
+    let in_query = || Some(ParameterIn::Query);
 
     let listed = operation(&id("list"), format!("Each {word} that the caller may see."));
-    let listed = listed.parameters(Some(query(ListQuery::into_params(|| Some(ParameterIn::Query)))));
+    let listed = listed.parameters(Some(ListQuery::into_params(in_query)));
     let page = ResponseBuilder::new().description("those of one page").content(JSON, of_schema(&list));
-    add(&all, HttpMethod::Get, listed.response("200", page));
+    add(&collection_path, HttpMethod::Get, listed.response("200", page));
 
     let created = operation(&id("create"), format!("A new {word}."));
-    let created = created
-        .parameters(T::KIND.has_trash().then(|| CreateQuery::into_params(|| Some(ParameterIn::Query))));
+    let created = created.parameters(T::KIND.has_trash().then(|| CreateQuery::into_params(in_query)));
     add(
-        &all,
+        &collection_path,
         HttpMethod::Post,
-        created.request_body(Some(body(&create))).response("201", one("the created object")),
+        created.request_body(Some(body(&create))).response("201", item_response("the created object")),
     );
 
     for (method, verb, summary, change) in [
@@ -117,16 +116,17 @@ pub(super) fn describe<T: Served>(document: &mut OpenApi) {
         (HttpMethod::Delete, "delete", format!("Delete a {word} that nothing uses."), None),
     ] {
         let parameters = match method {
-            HttpMethod::Delete => DeleteQuery::into_params(|| Some(ParameterIn::Query)),
-            _ => OneQuery::into_params(|| Some(ParameterIn::Query)),
+            HttpMethod::Delete => DeleteQuery::into_params(in_query),
+            _ => OneQuery::into_params(in_query),
         };
 
-        let operation = operation(&id(verb), summary).parameter(name()).parameters(Some(query(parameters)));
+        let operation =
+            operation(&id(verb), summary).parameter(name_parameter()).parameters(Some(parameters));
         let operation = operation.request_body(change.map(|change| body(change)));
         let (status, response) = match method {
             HttpMethod::Delete => ("204", ResponseBuilder::new().description("it is gone")),
-            _ => ("200", one("as it is now")),
+            _ => ("200", item_response("as it is now")),
         };
-        add(&each, method, operation.response(status, response));
+        add(&item_path, method, operation.response(status, response));
     }
 }

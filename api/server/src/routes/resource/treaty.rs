@@ -29,7 +29,7 @@ use crate::{
 /// to copy a whole city.
 const QUESTIONS_A_MINUTE: u32 = 600;
 
-fn asked(question: v1::Question) -> Question {
+fn stored_question(question: v1::Question) -> Question {
     match question {
         v1::Question::Status => Question::Status,
         v1::Question::Nodes => Question::Nodes,
@@ -40,7 +40,7 @@ fn asked(question: v1::Question) -> Question {
     }
 }
 
-fn shown(question: Question) -> v1::Question {
+fn question_view(question: Question) -> v1::Question {
     match question {
         Question::Status => v1::Question::Status,
         Question::Nodes => v1::Question::Nodes,
@@ -70,7 +70,7 @@ impl Served for Treaty {
             country: self.country.to_string(),
             controller: self.controller.clone(),
             key: self.key.to_string(),
-            questions: self.questions.iter().copied().map(shown).collect(),
+            questions: self.questions.iter().copied().map(question_view).collect(),
             data: self.data.to_string(),
             questions_a_minute: self.questions_a_minute,
             until: self.until.into(),
@@ -91,7 +91,7 @@ pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answ
     let data = body.data.as_deref().unwrap_or("internal").trim().parse();
     let data = invalid.take("data", data);
 
-    let questions: BTreeSet<Question> = body.questions.iter().copied().map(asked).collect();
+    let questions: BTreeSet<Question> = body.questions.iter().copied().map(stored_question).collect();
     if questions.is_empty() {
         invalid.add("questions", "are needed: status, nodes, images, projects or apps");
     }
@@ -140,15 +140,15 @@ pub(super) async fn accept(mut call: Call, Body(body): Body<v1::TreatyAccept>) -
 
     let who = call.who();
     let signed = call.cluster().sign_treaty(&body.document, named.flatten().as_deref(), &who).await?;
-    let key = keep(&mut call, valid(id), signed).await?;
-    let made = call.state.resources.get(&key);
-    call.created(&shown_as::<Treaty>(&call.state, call.made(made)?))
+    let key = store(&mut call, valid(id), signed).await?;
+    let resource = call.state.resources.get(&key);
+    call.created(&shown_as::<Treaty>(&call.state, call.made(resource)?))
 }
 
 /// Stores a treaty, replacing any earlier one with the same city. A suspension stays in force.
-async fn keep(call: &mut Call, id: ResourceId, signed: SignedTreaty) -> Result<ResourceKey, Problem> {
+async fn store(call: &mut Call, id: ResourceId, signed: SignedTreaty) -> Result<ResourceKey, Problem> {
     let SignedTreaty { name, treaty } = signed;
-    is_not_outdated(call, &name, &treaty)?;
+    refuse_outdated(call, &name, &treaty)?;
 
     let is_suspended = call.state.treaty_with(&name).is_some_and(|(_, before)| before.is_suspended);
     let spec = Spec::Treaty(Treaty { is_suspended, ..treaty });
@@ -165,21 +165,21 @@ async fn keep(call: &mut Call, id: ResourceId, signed: SignedTreaty) -> Result<R
 
 /// Rejects an outdated treaty by comparing the times of the offers. The signature alone is not enough,
 /// because it stays valid after the treaty has been replaced or terminated.
-fn is_not_outdated(call: &Call, city: &Name, treaty: &Treaty) -> Result<(), Problem> {
+fn refuse_outdated(call: &Call, city: &Name, treaty: &Treaty) -> Result<(), Problem> {
     /// Tolerated skew between the clocks of two cities. It is limited because an offer dated in the future
     /// would make all later offers look outdated.
     const AHEAD_MS_MAX: u64 = 3_600_000;
 
-    let time = |text: &str| text.parse::<v1::Time>().ok().map(|time| time.0);
-    let offered = |treaty: &Treaty| time(&offered_at(&treaty.document)?);
-    let Some(at) = offered(treaty) else { return Ok(()) };
+    let parse_time = |text: &str| text.parse::<v1::Time>().ok().map(|time| time.0);
+    let offer_time = |treaty: &Treaty| parse_time(&offered_at(&treaty.document)?);
+    let Some(at) = offer_time(treaty) else { return Ok(()) };
     let present = call
         .state
         .treaty_with(city)
         .filter(|(_, known)| known.city == treaty.city)
-        .and_then(|(_, known)| offered(known));
+        .and_then(|(_, known)| offer_time(known));
 
-    let left = call.state.residency.left_treaties.get(&treaty.city).and_then(|text| time(text));
+    let left = call.state.residency.left_treaties.get(&treaty.city).and_then(|text| parse_time(text));
     let why = if present.is_some_and(|present| at < present) {
         format!("is older than the present treaty with {city}")
     } else if left.is_some_and(|left| at <= left) {

@@ -120,9 +120,11 @@ fn checksum(version: u16, length: u32, payload: &[u8]) -> u32 {
 
 /// Builds the frame header for a payload that is sent or written separately, unchanged.
 pub fn header(version: u16, payload: &[u8]) -> Result<[u8; HEADER_BYTES], CodecError> {
-    let length = if payload.len() <= PAYLOAD_BYTES_MAX { u32::try_from(payload.len()).ok() } else { None };
-    let Some(length) = length else {
-        return Err(CodecError::TooLong { length: payload.len(), limit: PAYLOAD_BYTES_MAX });
+    let length = match u32::try_from(payload.len()) {
+        Ok(length) if payload.len() <= PAYLOAD_BYTES_MAX => length,
+        Ok(_) | Err(_) => {
+            return Err(CodecError::TooLong { length: payload.len(), limit: PAYLOAD_BYTES_MAX });
+        }
     };
 
     let mut head = [0; HEADER_BYTES];
@@ -185,10 +187,11 @@ pub fn to_versioned<T: Serialize>(version: u16, value: &T, room: usize) -> Resul
 
 /// Decodes the output of [`to_versioned`]. Another version or trailing bytes are an error.
 pub fn from_versioned<'a, T: Deserialize<'a>>(version: u16, bytes: &'a [u8]) -> Result<T, CodecError> {
-    match split_version(bytes)? {
-        (found, payload) if found == version => from_payload(payload),
-        (found, _) => Err(CodecError::Version { found, expected: version }),
+    let (found, payload) = split_version(bytes)?;
+    if found != version {
+        return Err(CodecError::Version { found, expected: version });
     }
+    from_payload(payload)
 }
 
 /// Splits the output of [`to_versioned`] into version and payload.

@@ -50,8 +50,9 @@ impl Trailer {
     fn next_ordinal(&mut self, level: u32) -> u64 {
         match self.passed.iter_mut().find(|(known, _)| *known == level) {
             Some((_, count)) => {
+                let ordinal = *count;
                 *count += 1;
-                *count - 1
+                ordinal
             }
             None => {
                 self.passed.push((level, 1));
@@ -64,7 +65,10 @@ impl Trailer {
     /// the field was omitted because it has its default value.
     fn take(&mut self, level: u32) -> Option<Vec<u8>> {
         let ordinal = self.next_ordinal(level);
-        self.fields.front().filter(|field| (field.level, field.ordinal) == (level, ordinal))?;
+        let next = self.fields.front()?;
+        if next.level != level || next.ordinal != ordinal {
+            return None;
+        }
         self.fields.pop_front().map(|field| field.payload)
     }
 }
@@ -91,7 +95,7 @@ pub(crate) fn with_trailer<T>(fields: VecDeque<Field>, work: impl FnOnce() -> T)
     (result, CURRENT.take().map(|trailer| trailer.fields).unwrap_or_default())
 }
 
-fn current<T>(work: impl FnOnce(&mut Trailer) -> T) -> Option<T> {
+fn with_current_trailer<T>(work: impl FnOnce(&mut Trailer) -> T) -> Option<T> {
     CURRENT.with_borrow_mut(|trailer| trailer.as_mut().map(work))
 }
 
@@ -105,16 +109,17 @@ impl<const LEVEL: u32> Since<LEVEL> {
             return value.serialize(serializer);
         }
 
-        let ordinal = current(|trailer| trailer.next_ordinal(LEVEL));
+        let ordinal = with_current_trailer(|trailer| trailer.next_ordinal(LEVEL));
         if *value == T::default() {
             return serializer.serialize_unit();
         }
         let Some(ordinal) = ordinal else {
+            // No payload is being encoded: show the field and its level to `level_of`.
             return serializer.serialize_newtype_variant(MARKER, LEVEL, MARKER, value);
         };
 
         let payload = crate::to_payload(value).map_err(serde::ser::Error::custom)?;
-        current(|trailer| trailer.fields.push_back(Field { level: LEVEL, ordinal, payload }));
+        with_current_trailer(|trailer| trailer.fields.push_back(Field { level: LEVEL, ordinal, payload }));
         serializer.serialize_unit()
     }
 
@@ -126,7 +131,7 @@ impl<const LEVEL: u32> Since<LEVEL> {
         if deserializer.is_human_readable() {
             return T::deserialize(deserializer);
         }
-        match current(|trailer| trailer.take(LEVEL)).flatten() {
+        match with_current_trailer(|trailer| trailer.take(LEVEL)).flatten() {
             Some(payload) => crate::from_payload(&payload).map_err(serde::de::Error::custom),
             None => Ok(T::default()),
         }

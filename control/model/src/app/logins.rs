@@ -39,6 +39,8 @@ impl ClientLogin {
         if password.is_empty() {
             return Self::from_response(user, &[]);
         }
+
+        // The response of `mysql_native_password`: SHA1(password) XOR SHA1(challenge + SHA1(SHA1(password))).
         let digest = Sha1::digest(password);
         let mask = Sha1::new().chain_update(CHALLENGE).chain_update(Sha1::digest(digest)).finalize();
         let response: Vec<u8> = digest.iter().zip(mask).map(|(byte, mask)| byte ^ mask).collect();

@@ -145,10 +145,15 @@ pub fn log_source(service: &str) -> String {
 pub fn variables(all: &BTreeMap<String, String>, service: Option<&Name>) -> BTreeMap<String, String> {
     let mut seen = all.clone();
     seen.retain(|name, _| !name.contains('/'));
-    seen.extend(all.iter().filter_map(|(name, value)| {
-        let name = name.strip_prefix(service?.as_str())?.strip_prefix('/')?;
-        Some((name.to_owned(), value.clone()))
-    }));
+    let Some(service) = service else { return seen };
+
+    for (full_name, value) in all {
+        // A service's own variable is named `SERVICE/NAME`.
+        let own_name = full_name.strip_prefix(service.as_str()).and_then(|rest| rest.strip_prefix('/'));
+        if let Some(name) = own_name {
+            seen.insert(name.to_owned(), value.clone());
+        }
+    }
     seen
 }
 
@@ -156,6 +161,7 @@ pub fn variables(all: &BTreeMap<String, String>, service: Option<&Name>) -> BTre
 /// or unknown.
 pub fn start_order(services: &BTreeMap<Name, Service>) -> Vec<&Name> {
     let mut order: Vec<&Name> = Vec::new();
+    // Each pass adds at least one service, unless none of the rest can ever start.
     for _ in 0..services.len() {
         for (name, service) in services {
             if !order.contains(&name)

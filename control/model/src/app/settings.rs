@@ -252,13 +252,15 @@ impl AppSupport {
     /// Whether the node's installed packages provide the runtime version that the program needs.
     pub fn serves(&self, program: &Program) -> bool {
         let is_installed = self.runtimes.contains_key(&program.runtime);
-        match program.root_spec() {
-            None => is_installed,
-            Some(root) if !root.packages.is_empty() => false,
-            Some(_) if program.root.is_none() && program.default_root.is_none() => {
-                is_installed && self.is_of(Suite::Bookworm)
-            }
-            Some(root) => root.recipe().is_some_and(|recipe| self.has_language(recipe)),
+        let Some(root) = program.root_spec() else { return is_installed };
+        if !root.packages.is_empty() {
+            return false;
         }
+
+        // A program that names no root file system is from release 0.3, which runs on Debian 12.
+        if program.root.is_none() && program.default_root.is_none() {
+            return is_installed && self.is_of(Suite::Bookworm);
+        }
+        root.recipe().is_some_and(|recipe| self.has_language(recipe))
     }
 }

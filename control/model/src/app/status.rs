@@ -84,12 +84,12 @@ impl AppStatus {
     /// Whether a persistent application's new release needs preparation before the live one stops: copying
     /// its files to the share, or fetching and unpacking a root file system.
     pub fn needs_staging(&self, release: u64) -> bool {
-        let live = self.live.and_then(|live| self.releases.get(&live));
-        self.releases.get(&release).zip(live).is_some_and(|(new, live)| {
-            let is_present =
-                live.template.persistence.is_some() && (live.code, live.root) == (new.code, new.root);
-            new.template.persistence.is_some() && !new.is_staged && !is_present
-        })
+        let Some(live) = self.live.and_then(|live| self.releases.get(&live)) else { return false };
+        let Some(new) = self.releases.get(&release) else { return false };
+
+        let is_present =
+            live.template.persistence.is_some() && (live.code, live.root) == (new.code, new.root);
+        new.template.persistence.is_some() && !new.is_staged && !is_present
     }
 }
 

@@ -190,15 +190,15 @@ impl SavedSettings {
             }
         }
 
-        let mut found = BTreeSet::new();
-        let mut next = seeds.to_vec();
-        while let Some(subject) = next.pop() {
-            found.insert(subject);
-            next.extend(needs.remove(&subject).unwrap_or_default());
+        let mut reached = BTreeSet::new();
+        let mut to_visit = seeds.to_vec();
+        while let Some(subject) = to_visit.pop() {
+            reached.insert(subject);
+            to_visit.extend(needs.remove(&subject).unwrap_or_default());
         }
 
         self.objects.retain(|object| {
-            found.contains(&object.subject) || matches!(object.subject, Subject::Project(_))
+            reached.contains(&object.subject) || matches!(object.subject, Subject::Project(_))
         });
         self
     }

@@ -110,7 +110,8 @@ impl BackupSchedule {
         // Offset of the first Monday after the Unix epoch, which was a Thursday.
         const MONDAY_MS: u64 = 4 * 24 * 60 * MINUTE_MS;
         let first = MONDAY_MS + u64::from(self.at_minute) * MINUTE_MS;
-        let turn = first + now.0.saturating_sub(first) / self.every.ms() * self.every.ms();
+        let whole_periods = now.0.saturating_sub(first) / self.every.ms();
+        let turn = first + whole_periods * self.every.ms();
         Timestamp(turn).max(self.asked_at.unwrap_or_default())
     }
 
@@ -136,10 +137,12 @@ impl BackupSchedule {
         let has_failed = known.is_some_and(|known| known.failure.is_some());
         let turn = self.last_turn(now);
         let is_missed = last.is_none_or(|last| last < turn);
+
         // A large volume takes long to back up, so a running backup gets two schedule periods before it is
         // overdue.
-        let runs = self.run.is_some_and(|run| now.since_ms(run.since) < 2 * self.every.ms());
-        has_failed || is_missed && !runs && now.since_ms(turn.max(covered_since)) > RETRY_MS
+        let is_running = self.run.is_some_and(|run| now.since_ms(run.since) < 2 * self.every.ms());
+        let is_late = now.since_ms(turn.max(covered_since)) > RETRY_MS;
+        has_failed || (is_missed && !is_running && is_late)
     }
 }
 

@@ -346,15 +346,12 @@ pub enum EventKind {
 impl EventKind {
     /// The sentence in which an agent, the scheduler or the state has explained the event.
     pub fn cause(&self) -> Option<&str> {
-        if let Self::App(event) = self {
-            return event.cause();
+        match self {
+            Self::App(event) => event.cause(),
+            Self::VmPhaseChanged { message: Some(why), .. }
+            | Self::ImageReplicaFailed { message: why, .. }
+            | Self::Vm(crate::vm::control::VmEvent::MigrationFailed { why }) => Some(why),
+            _ => None,
         }
-        if let Self::VmPhaseChanged { message: Some(why), .. }
-        | Self::ImageReplicaFailed { message: why, .. }
-        | Self::Vm(crate::vm::control::VmEvent::MigrationFailed { why }) = self
-        {
-            return Some(why);
-        }
-        None
     }
 }

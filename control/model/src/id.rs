@@ -140,11 +140,12 @@ impl FromStr for Digest {
             return Err(error());
         }
 
-        let mut out = [0u8; 32];
-        for (at, byte) in out.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| error())?;
+        let mut bytes = [0u8; 32];
+        for (index, byte) in bytes.iter_mut().enumerate() {
+            let digits = &text[2 * index..2 * index + 2];
+            *byte = u8::from_str_radix(digits, 16).map_err(|_| error())?;
         }
-        Ok(Self(out))
+        Ok(Self(bytes))
     }
 }
 

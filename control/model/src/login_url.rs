@@ -34,26 +34,25 @@ pub struct AmbiguousLogin;
 
 impl<'a> LoginUrl<'a> {
     pub fn read(text: &'a str) -> Self {
-        let is_scheme =
-            |scheme: &str| scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.:".contains(c));
-        let (prefix, rest) = match text.split_once("://") {
-            Some((scheme, _)) if is_scheme(scheme) => text.split_at(scheme.len() + "://".len()),
-            Some(_) | None => ("", text),
-        };
+        let (prefix, rest) = split_scheme(text);
         let is_http = ["http://", "https://"].iter().any(|http| prefix.eq_ignore_ascii_case(http));
 
         let searched = if is_http { without_scope(rest) } else { rest };
         let authority = searched.split(AUTHORITY_ENDS).next().unwrap_or_default();
-        let login_end = searched.rfind('@');
+        let without_login = Self { prefix, login: None, place: rest, is_ambiguous: false };
+        let Some(login_end) = searched.rfind('@') else { return without_login };
 
-        let may_be_path =
-            is_http && login_end.is_some_and(|end| end > authority.len()) && ends_with_server(authority);
-        match login_end {
-            // A password follows a colon, so `https://hook.example/a@b` has none.
-            Some(end) if !may_be_path || authority.contains([':', '@']) => {
-                Self { prefix, login: Some(&rest[..end]), place: &rest[end + 1..], is_ambiguous: may_be_path }
-            }
-            Some(_) | None => Self { prefix, login: None, place: rest, is_ambiguous: false },
+        let may_be_path = is_http && login_end > authority.len() && ends_with_server(authority);
+        // A password follows a colon, so `https://hook.example/a@b` has none.
+        if may_be_path && !authority.contains([':', '@']) {
+            return without_login;
+        }
+
+        Self {
+            prefix,
+            login: Some(&rest[..login_end]),
+            place: &rest[login_end + 1..],
+            is_ambiguous: may_be_path,
         }
     }
 
@@ -110,6 +109,15 @@ impl<'a> LoginUrl<'a> {
 
     fn with_login(&self, login: &str) -> String {
         format!("{}{login}@{}", self.prefix, self.place)
+    }
+}
+
+/// Splits a URL after its `://`. The first part is empty if the text has no scheme.
+fn split_scheme(text: &str) -> (&str, &str) {
+    let is_scheme = |scheme: &str| scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.:".contains(c));
+    match text.split_once("://") {
+        Some((scheme, _)) if is_scheme(scheme) => text.split_at(scheme.len() + "://".len()),
+        Some(_) | None => ("", text),
     }
 }
 

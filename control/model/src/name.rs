@@ -23,12 +23,12 @@ pub const NAME_BYTES_MAX: usize = 63;
 /// names, when one entry changes.
 #[derive(Clone, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Name(Text);
+pub struct Name(Storage);
 
 /// A name's storage: inline if it is short, and otherwise in a shared allocation. Each string therefore has
 /// exactly one representation.
 #[derive(Clone)]
-enum Text {
+enum Storage {
     Short {
         length: u8,
         /// ASCII text, padded with zeros.
@@ -56,52 +56,45 @@ pub enum NameError {
 impl Name {
     pub fn new(text: impl Into<String>) -> Result<Self, NameError> {
         let text = text.into();
-        let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
 
         if text.is_empty() {
             return Err(NameError::Empty);
         }
-        if let Some(c) = text.chars().find(|c| !inner(*c)) {
+        if let Some(c) = text.chars().find(|c| !is_allowed(*c)) {
             return Err(NameError::Character(c));
         }
         if text.len() > NAME_BYTES_MAX {
             return Err(NameError::TooLong(text.len()));
         }
-
-        let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
-        if !edge(text.chars().next()) || !edge(text.chars().next_back()) {
+        if !has_alphanumeric_ends(&text) {
             return Err(NameError::Edge);
         }
 
-        Ok(Self(Text::of(text)))
+        Ok(Self(Storage::of(text)))
     }
 
     #[inline]
     pub fn as_str(&self) -> &str {
         match &self.0 {
-            Text::Short { .. } => str::from_utf8(self.as_bytes()).expect("a name is ASCII"),
-            Text::Shared(text) => text,
+            Storage::Short { .. } => str::from_utf8(self.as_bytes()).expect("a name is ASCII"),
+            Storage::Shared(text) => text,
         }
     }
 
     #[inline]
     fn as_bytes(&self) -> &[u8] {
         match &self.0 {
-            Text::Short { length, bytes } => &bytes[..usize::from(*length)],
-            Text::Shared(text) => text.as_bytes(),
+            Storage::Short { length, bytes } => &bytes[..usize::from(*length)],
+            Storage::Shared(text) => text.as_bytes(),
         }
     }
-}
 
-impl Name {
     /// The host name of a guest with this name: the name itself if it is a valid host name (RFC 1123),
     /// otherwise the nearest valid one.
     pub fn hostname(&self) -> Self {
         let text = self.as_str();
-        let is_label = |label: &str| {
-            let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
-            edge(label.chars().next()) && edge(label.chars().next_back()) && !label.contains('_')
-        };
+        let is_label = |label: &str| has_alphanumeric_ends(label) && !label.contains('_');
 
         // Decide whether a dot starts a domain, as in `web.prod`. In `ubuntu22.04` it does not, or that VM
         // and `ubuntu22.10` would both get the host name `ubuntu22`.
@@ -116,18 +109,21 @@ impl Name {
     }
 }
 
-impl Text {
+fn has_alphanumeric_ends(text: &str) -> bool {
+    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
+    text.starts_with(is_alphanumeric) && text.ends_with(is_alphanumeric)
+}
+
+impl Storage {
     fn of(text: String) -> Self {
-        let mut bytes = [0; SHORT_BYTES_MAX];
-        match bytes.get_mut(..text.len()) {
-            Some(place) => {
-                place.copy_from_slice(text.as_bytes());
-                let length =
-                    u8::try_from(text.len()).expect("a short text has fewer bytes than a byte counts");
-                Self::Short { length, bytes }
-            }
-            None => Self::Shared(text.into()),
+        if text.len() > SHORT_BYTES_MAX {
+            return Self::Shared(text.into());
         }
+
+        let mut bytes = [0; SHORT_BYTES_MAX];
+        bytes[..text.len()].copy_from_slice(text.as_bytes());
+        let length = u8::try_from(text.len()).expect("a short text has fewer bytes than a byte counts");
+        Self::Short { length, bytes }
     }
 }
 
@@ -137,8 +133,8 @@ impl Ord for Name {
         match (&self.0, &other.0) {
             // Comparing the zero-padded arrays gives string order: names contain no zero bytes, so a name
             // sorts before any longer name that starts with it.
-            (Text::Short { bytes, .. }, Text::Short { bytes: others, .. }) => {
-                words(bytes).cmp(&words(others))
+            (Storage::Short { bytes, .. }, Storage::Short { bytes: others, .. }) => {
+                sort_key(bytes).cmp(&sort_key(others))
             }
             _ => self.as_bytes().cmp(other.as_bytes()),
         }
@@ -147,7 +143,7 @@ impl Ord for Name {
 
 /// Converts the bytes to integers that sort in the same order and compare faster.
 #[inline]
-fn words(bytes: &[u8; SHORT_BYTES_MAX]) -> (u128, u64) {
+fn sort_key(bytes: &[u8; SHORT_BYTES_MAX]) -> (u128, u64) {
     let mut high = [0; 16];
     let mut low = [0; 8];
     high.copy_from_slice(&bytes[..16]);

@@ -54,14 +54,14 @@ pub enum Rejection {
     #[error("{}", texts::may_not_be_on_node(what, node, country, forbidden))]
     DataForbidden { what: String, node: Name, country: Country, forbidden: Forbidden },
     /// Data is in a place that the requested rules forbid.
-    #[error("{}", texts::data_would_be_where_may().colon(&misplaced(first, *count)))]
+    #[error("{}", texts::data_would_be_where_may().colon(&list_misplaced(first, *count)))]
     DataMisplaced {
         count: u64,
         /// Human-readable list of the first misplaced items.
         first: String,
     },
     /// Removing the disk would lose a volume's data.
-    #[error("disk {disk} has the only current copy of volume {volume}, {}", stays(*is_faulty))]
+    #[error("disk {disk} has the only current copy of volume {volume}, {}", why_copy_stays(*is_faulty))]
     DiskNeeded { disk: String, volume: Name, is_faulty: bool },
     /// No node has capacity for the requested size.
     #[error("{}", texts::has_room_nowhere_with_size(what, why))]
@@ -106,14 +106,14 @@ impl RejectionKind {
     }
 }
 
-fn stays(is_faulty: bool) -> &'static str {
+fn why_copy_stays(is_faulty: bool) -> &'static str {
     if is_faulty { "and cannot be read" } else { "for which there is no room elsewhere" }
 }
 
 /// Maximum number of items that a rejection lists as violating the requested data rules.
 pub const MISPLACED_NAMED_MAX: usize = 5;
 
-fn misplaced(first: &str, count: u64) -> Text {
+fn list_misplaced(first: &str, count: u64) -> Text {
     match count.saturating_sub(MISPLACED_NAMED_MAX as u64) {
         0 => first.into(),
         more => texts::more(&format!("{first};"), &more),

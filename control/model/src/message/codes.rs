@@ -49,16 +49,16 @@ impl Codes {
 
     /// The entries of `sentences` and of their phrases, and no others.
     pub fn of<'a>(&'a self, sentences: impl IntoIterator<Item = &'a str>) -> Self {
-        let mut found = Self::default();
+        let mut selected = Self::default();
         let mut pending: Vec<&str> = sentences.into_iter().collect();
         while let Some(english) = pending.pop() {
             let Some(message) = self.get(english) else { continue };
-            if found.get(english).is_none() {
-                found.insert(english.to_owned(), message.clone());
+            if selected.get(english).is_none() {
+                selected.insert(english.to_owned(), message.clone());
                 pending.extend(message.parameters.values().map(String::as_str));
             }
         }
-        found
+        selected
     }
 
     /// The entries that fit in `bytes_max`. The sentences of the others stay English.

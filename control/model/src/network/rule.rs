@@ -126,6 +126,7 @@ impl Protocol {
     /// All packets of the IP protocol with this number.
     pub fn numbered(number: u8) -> Self {
         match number {
+            // ICMP and ICMPv6.
             1 | 58 => Self::Icmp,
             6 => Self::Tcp { first: 1, last: u16::MAX },
             17 => Self::Udp { first: 1, last: u16::MAX },
@@ -147,7 +148,9 @@ impl Protocol {
         let number = |text: &str| {
             text.trim().parse::<u8>().map_err(|_| format!("{text:?} is not an ICMP type or code: 0 to 255"))
         };
-        let (kind, code) = text.split_once('/').map_or((text, None), |(kind, code)| (kind, Some(code)));
-        Ok(Self::IcmpType { kind: number(kind)?, code: code.map(number).transpose()? })
+        match text.split_once('/') {
+            Some((kind, code)) => Ok(Self::IcmpType { kind: number(kind)?, code: Some(number(code)?) }),
+            None => Ok(Self::IcmpType { kind: number(text)?, code: None }),
+        }
     }
 }

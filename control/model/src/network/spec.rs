@@ -131,8 +131,14 @@ pub struct Port {
 impl Port {
     /// A port without a VM or security groups, whose addresses are still to be chosen.
     pub fn in_network(network: ResourceId) -> Self {
-        let (addresses, groups) = Default::default();
-        Self { network, vm: None, mac: None, addresses, groups, options: PortOptions::default() }
+        Self {
+            network,
+            vm: None,
+            mac: None,
+            addresses: BTreeSet::new(),
+            groups: BTreeSet::new(),
+            options: PortOptions::default(),
+        }
     }
 }
 
@@ -225,32 +231,16 @@ pub enum NewPortId {
 /// Parses a rule as users write it: `tcp:22`, `udp:5000-5010`, `icmp`, `icmp:3/4`, `gre`, `ip:47`, `any`.
 pub fn protocol(text: &str) -> Result<Protocol, String> {
     let text = text.trim().to_ascii_lowercase();
-    let (word, ports) = match text.split_once([':', '/']) {
+    let (word, argument) = match text.split_once([':', '/']) {
         // Also accept `80/tcp`, as firewalls and containers write it.
         Some((ports, word @ ("tcp" | "udp"))) => (word, Some(ports.trim())),
-        Some((word, ports)) => (word.trim(), Some(ports.trim())),
+        Some((word, argument)) => (word.trim(), Some(argument.trim())),
         None => (text.as_str(), None),
     };
 
-    let range = |ports: Option<&str>| -> Result<(u16, u16), String> {
-        let Some(ports) = ports else { return Ok((1, u16::MAX)) };
-        let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
-        let port = |text: &str| {
-            let port = text.trim().parse::<u16>().ok().filter(|port| *port > 0);
-            port.ok_or_else(|| format!("{text:?} is not a port: 1 to 65535, or a range as 8000-8010"))
-        };
-
-        let first = port(first)?;
-        let last = port(last)?;
-        if first > last {
-            return Err(format!("the range {first}-{last} ends before it begins"));
-        }
-        Ok((first, last))
-    };
-
-    match (word, ports) {
-        ("tcp", ports) => range(ports).map(|(first, last)| Protocol::Tcp { first, last }),
-        ("udp", ports) => range(ports).map(|(first, last)| Protocol::Udp { first, last }),
+    match (word, argument) {
+        ("tcp", ports) => parse_port_range(ports).map(|(first, last)| Protocol::Tcp { first, last }),
+        ("udp", ports) => parse_port_range(ports).map(|(first, last)| Protocol::Udp { first, last }),
         ("icmp" | "ping", None) => Ok(Protocol::Icmp),
         ("any" | "all", None) => Ok(Protocol::Any),
         ("icmp", Some(kind)) => Protocol::icmp_type(kind),
@@ -264,6 +254,24 @@ pub fn protocol(text: &str) -> Result<Protocol, String> {
             )
         }),
     }
+}
+
+/// Parses `PORT` or `FIRST-LAST` into the first and the last port. `None` stands for all ports.
+fn parse_port_range(ports: Option<&str>) -> Result<(u16, u16), String> {
+    let Some(ports) = ports else { return Ok((1, u16::MAX)) };
+    let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
+
+    let first = parse_port(first)?;
+    let last = parse_port(last)?;
+    if first > last {
+        return Err(format!("the range {first}-{last} ends before it begins"));
+    }
+    Ok((first, last))
+}
+
+fn parse_port(text: &str) -> Result<u16, String> {
+    let port = text.trim().parse::<u16>().ok().filter(|port| *port > 0);
+    port.ok_or_else(|| format!("{text:?} is not a port: 1 to 65535, or a range as 8000-8010"))
 }
 
 #[cfg(test)]

@@ -107,9 +107,11 @@ impl Processor {
     /// all servers have the same one, as in release 0.3.
     pub fn common<'a>(&self, others: impl Iterator<Item = &'a Self>) -> GuestCpu {
         let others: Vec<&Self> = others.filter(|other| other.is_emulated == self.is_emulated).collect();
-        let machine =
-            self.machine.map(|own| others.iter().filter_map(|other| other.machine).fold(own, Ord::min));
-        if machine.is_none() && (self.is_emulated || others.iter().all(|other| other.host() == self.host())) {
+        let other_machines = others.iter().filter_map(|other| other.machine);
+        let oldest_machine = self.machine.map(|own| other_machines.fold(own, Ord::min));
+        if oldest_machine.is_none()
+            && (self.is_emulated || others.iter().all(|other| other.host() == self.host()))
+        {
             return self.host();
         }
 
@@ -120,7 +122,7 @@ impl Processor {
         let is_common = |feature: &&String| others.iter().all(|other| other.features.contains(*feature));
         let name = name.into();
         let features = self.features.iter().filter(is_common).cloned().collect();
-        match machine {
+        match oldest_machine {
             Some(machine) => GuestCpu::Pinned { name, features, machine, is_emulated: self.is_emulated },
             None => GuestCpu::Model { name, features },
         }

@@ -240,8 +240,10 @@ impl Work {
             }
             Self::CopyImage(CopyImage { source: CopySource::City(_), .. }) => None,
             Self::SnapshotVm(snapshot) => Some(Subject::Vm(snapshot.vm)),
-            Self::Workflow(workflow) => Some(workflow.subject)
-                .filter(|subject| !matches!(subject, Subject::City | Subject::Project(_) | Subject::Node(_))),
+            Self::Workflow(workflow) => match workflow.subject {
+                Subject::City | Subject::Project(_) | Subject::Node(_) => None,
+                object => Some(object),
+            },
         }
     }
 

@@ -128,7 +128,9 @@ impl AnnotationChange {
 
     /// Sets an attribute; `None` leaves it unchanged.
     pub fn attribute(mut self, key: &str, value: Option<String>) -> Self {
-        self.attributes.extend(value.map(|value| (key.to_owned(), Some(value))));
+        if value.is_some() {
+            self.attributes.insert(key.to_owned(), value);
+        }
         self
     }
 
@@ -145,18 +147,26 @@ impl AnnotationChange {
             after.display_name =
                 differs.then(|| DisplayName { text: text.clone(), stands_for: name.clone() });
         }
-
         if let Some(description) = &self.description {
             after.description.clone_from(description);
         }
+
         if self.clears_metadata {
             after.metadata.clear();
         }
-
         merge(&mut after.metadata, &self.metadata);
         merge(&mut after.attributes, &self.attributes);
-        after.tags.retain(|tag| !self.clears_tags && !self.tags.contains_key(tag));
-        after.tags.extend(self.tags.iter().filter(|(_, is_set)| **is_set).map(|(tag, _)| tag.clone()));
+
+        if self.clears_tags {
+            after.tags.clear();
+        }
+        for (tag, is_set) in &self.tags {
+            if *is_set {
+                after.tags.insert(tag.clone());
+            } else {
+                after.tags.remove(tag);
+            }
+        }
         after
     }
 }

@@ -53,7 +53,10 @@ impl TryFrom<String> for LabelValue {
         if text.contains(',') {
             return Err(LabelError::Character(','));
         }
-        if text.trim() != text { Err(LabelError::Edge) } else { Ok(Self(text)) }
+        if text.trim() != text {
+            return Err(LabelError::Edge);
+        }
+        Ok(Self(text))
     }
 }
 
@@ -72,17 +75,24 @@ struct Condition {
     key: Name,
     /// The required value; `None` matches any.
     value: Option<LabelValue>,
-    /// True if the label must be present, false if it must be absent.
-    wanted: bool,
+    /// If false, the label must be absent.
+    must_be_present: bool,
 }
 
 impl Selector {
     pub fn matches(&self, labels: Option<&Labels>) -> bool {
-        self.0.iter().all(|condition| {
-            let has = labels.and_then(|labels| labels.get(&condition.key));
-            let is_so = has.is_some_and(|has| condition.value.as_ref().is_none_or(|value| value == has));
-            is_so == condition.wanted
-        })
+        self.0.iter().all(|condition| condition.holds_for(labels))
+    }
+}
+
+impl Condition {
+    fn holds_for(&self, labels: Option<&Labels>) -> bool {
+        let actual = labels.and_then(|labels| labels.get(&self.key));
+        let is_present = match &self.value {
+            Some(required) => actual == Some(required),
+            None => actual.is_some(),
+        };
+        is_present == self.must_be_present
     }
 }
 
@@ -100,15 +110,16 @@ impl FromStr for Condition {
     fn from_str(text: &str) -> Result<Self, LabelError> {
         let text = text.trim();
         let Some((key, value)) = text.split_once('=') else {
-            let key = text.strip_prefix('!');
-            return Ok(Self { key: Name::new(key.unwrap_or(text))?, value: None, wanted: key.is_none() });
+            let key = text.strip_prefix('!').unwrap_or(text);
+            return Ok(Self { key: Name::new(key)?, value: None, must_be_present: !text.starts_with('!') });
         };
-        let (key, wanted) = key.strip_suffix('!').map_or((key, true), |key| (key, false));
+        let must_be_present = !key.ends_with('!');
+        let key = key.strip_suffix('!').unwrap_or(key);
 
         // Also accept `team==water`, as kubectl does.
         let value = value.strip_prefix('=').unwrap_or(value);
         let value = LabelValue::try_from(value.trim().to_owned())?;
-        Ok(Self { key: Name::new(key.trim())?, value: Some(value), wanted })
+        Ok(Self { key: Name::new(key.trim())?, value: Some(value), must_be_present })
     }
 }
 

@@ -103,7 +103,7 @@ macro_rules! kinds {
             const KIND: Kind = Kind::$kind;
 
             fn of(spec: &Spec) -> Option<&Self> {
-                if let Spec::$kind(it) = spec { Some(it) } else { None }
+                if let Spec::$kind(inner) = spec { Some(inner) } else { None }
             }
         })*
     };
@@ -189,57 +189,45 @@ impl Kind {
 impl Spec {
     /// The resources that this one depends on. They cannot be deleted while it exists.
     pub fn uses(&self) -> BTreeSet<ResourceKey> {
-        let key = |kind: Kind| move |id: &ResourceId| ResourceKey { kind, id: *id };
         match self {
-            Self::Network(network) => network.external.iter().map(key(Kind::ExternalNetwork)).collect(),
-            Self::Subnet(subnet) => [key(Kind::Network)(&subnet.network)].into(),
-            Self::Router(Router { networks, options, .. }) => {
-                let subnets = options.interfaces.keys().map(key(Kind::Subnet));
-                let ports = options.interfaces.values().flatten().map(key(Kind::Port));
-                let external = options.external.iter().map(key(Kind::ExternalNetwork));
-                networks.iter().map(key(Kind::Network)).chain(subnets).chain(ports).chain(external).collect()
-            }
-            Self::SecurityGroup(group) => group.groups().map(|id| key(Kind::SecurityGroup)(&id)).collect(),
-            Self::Port(port) => {
-                let groups = port.groups.iter().map(key(Kind::SecurityGroup));
-                groups.chain([key(Kind::Network)(&port.network)]).collect()
-            }
-            Self::FloatingIp(floating) => [key(Kind::ExternalNetwork)(&floating.external)].into(),
-            Self::Database(database) => {
-                let external = database.outside.iter().filter_map(|outside| outside.external.as_ref());
-                let external = external.map(key(Kind::ExternalNetwork));
-                database.network.iter().map(key(Kind::Network)).chain(external).collect()
-            }
-            Self::Volume(volume) => volume
-                .share
-                .iter()
-                .filter_map(|share| share.network.as_ref())
-                .map(key(Kind::Network))
+            Self::Network(network) => keys(Kind::ExternalNetwork, network.external).collect(),
+            Self::Subnet(subnet) => keys(Kind::Network, [subnet.network]).collect(),
+            Self::Router(Router { networks, options, .. }) => keys(Kind::Network, networks.iter().copied())
+                .chain(keys(Kind::Subnet, options.interfaces.keys().copied()))
+                .chain(keys(Kind::Port, options.interfaces.values().flatten().copied()))
+                .chain(keys(Kind::ExternalNetwork, options.external))
                 .collect(),
+            Self::SecurityGroup(group) => keys(Kind::SecurityGroup, group.groups()).collect(),
+            Self::Port(port) => keys(Kind::SecurityGroup, port.groups.iter().copied())
+                .chain(keys(Kind::Network, [port.network]))
+                .collect(),
+            Self::FloatingIp(floating) => keys(Kind::ExternalNetwork, [floating.external]).collect(),
+            Self::Database(database) => {
+                let external = database.outside.as_ref().and_then(|outside| outside.external);
+                keys(Kind::Network, database.network).chain(keys(Kind::ExternalNetwork, external)).collect()
+            }
+            Self::Volume(volume) => {
+                let network = volume.share.as_ref().and_then(|share| share.network);
+                keys(Kind::Network, network).collect()
+            }
             Self::App(app) => {
-                let groups = app.groups.iter().flatten().map(key(Kind::SecurityGroup));
-                let databases =
-                    app.template.databases.values().map(|binding| key(Kind::Database)(&binding.database));
-                let shares = app.template.shares().map(|share| key(Kind::Volume)(&share));
-                app.network
-                    .iter()
-                    .map(key(Kind::Network))
-                    .chain(groups)
-                    .chain(databases)
-                    .chain(shares)
+                let databases = app.template.databases.values().map(|binding| binding.database);
+                keys(Kind::Network, app.network)
+                    .chain(keys(Kind::SecurityGroup, app.groups.iter().flatten().copied()))
+                    .chain(keys(Kind::Database, databases))
+                    .chain(keys(Kind::Volume, app.template.shares()))
                     .collect()
             }
             Self::LoadBalancer(LoadBalancer { front: Front::Private(front), .. }) => {
-                let port = front.vip_port.iter().map(key(Kind::Port));
-                port.chain([key(Kind::Network)(&front.network)]).collect()
+                keys(Kind::Port, front.vip_port).chain(keys(Kind::Network, [front.network])).collect()
             }
-            Self::IscsiExport(export) => {
-                let external = export.external.iter().map(key(Kind::ExternalNetwork));
-                let network = export.network.iter().map(key(Kind::Network));
-                external.chain(network).chain([key(Kind::Volume)(&export.volume)]).collect()
-            }
+            Self::IscsiExport(export) => keys(Kind::ExternalNetwork, export.external)
+                .chain(keys(Kind::Network, export.network))
+                .chain(keys(Kind::Volume, [export.volume]))
+                .collect(),
             Self::AppSettings(settings) => {
-                settings.address.iter().map(|(external, _)| key(Kind::ExternalNetwork)(external)).collect()
+                let external = settings.address.map(|(external, _)| external);
+                keys(Kind::ExternalNetwork, external).collect()
             }
             // A backup schedule does not depend on its volumes, because backups outlive them.
             Self::BackupSchedule(_)
@@ -260,6 +248,10 @@ impl Spec {
             _ => None,
         }
     }
+}
+
+fn keys(kind: Kind, ids: impl IntoIterator<Item = ResourceId>) -> impl Iterator<Item = ResourceKey> {
+    ids.into_iter().map(move |id| ResourceKey { kind, id })
 }
 
 /// Implemented by the spec type of each resource kind, to extract that type from a `Spec`.

@@ -133,7 +133,8 @@ impl Resource {
 
     /// The images that have to exist as long as this resource does.
     pub fn images(&self) -> impl Iterator<Item = ImageId> + use<> {
-        let base = Volume::of(&self.spec).and_then(Volume::base_image);
-        base.into_iter().chain(self.deleted_vm().and_then(|vm| vm.spec.base_image()))
+        let of_volume = Volume::of(&self.spec).and_then(Volume::base_image);
+        let of_vm = self.deleted_vm().and_then(|vm| vm.spec.base_image());
+        of_volume.into_iter().chain(of_vm)
     }
 }

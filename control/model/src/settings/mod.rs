@@ -72,9 +72,10 @@ impl CitySettings {
 
     /// Whether outdated services may restart. The daily window stays closed during maintenance.
     pub fn allows_updates(&self, now: Timestamp) -> bool {
-        let hours_open = (now.0 / HOUR_MS + 24 - u64::from(self.update_hour)) % 24;
-        self.update_request(now).is_some()
-            || hours_open < u64::from(self.update_window_h) && !self.is_in_maintenance(now)
+        let hours_since_opening = (now.0 / HOUR_MS + 24 - u64::from(self.update_hour)) % 24;
+        let is_window_open =
+            hours_since_opening < u64::from(self.update_window_h) && !self.is_in_maintenance(now);
+        self.update_request(now).is_some() || is_window_open
     }
 }
 
@@ -103,7 +104,7 @@ pub struct SettingsChange {
 impl SettingsChange {
     /// The name, the value and the valid range of each given setting.
     pub fn values(&self) -> impl Iterator<Item = (&'static str, u32, RangeInclusive<u32>)> {
-        let all = [
+        let settings = [
             ("evacuation_delay_s", self.evacuation_delay_s, 0..=DAY_S),
             ("rebuild_delay_s", self.rebuild_delay_s, 0..=7 * DAY_S),
             ("background_mib_s", self.background_mib_s, 1..=100_000),
@@ -112,17 +113,17 @@ impl SettingsChange {
             ("update_hour", self.update_hour, 0..=23),
             ("update_window_h", self.update_window_h, 0..=24),
         ];
-        all.into_iter().filter_map(|(name, value, range)| Some((name, value?, range)))
+        settings.into_iter().filter_map(|(name, value, range)| Some((name, value?, range)))
     }
 
     pub fn applied_to(&self, old: CitySettings, now: Timestamp) -> CitySettings {
-        let end = |seconds: u32| (seconds > 0).then(|| now.plus_ms(u64::from(seconds) * 1000));
+        let maintenance_end = |seconds: u32| (seconds > 0).then(|| now.plus_ms(u64::from(seconds) * 1000));
         CitySettings {
             evacuation_delay_s: self.evacuation_delay_s.unwrap_or(old.evacuation_delay_s),
             rebuild_delay_s: self.rebuild_delay_s.unwrap_or(old.rebuild_delay_s),
             background_mib_s: self.background_mib_s.unwrap_or(old.background_mib_s),
             shutdown_timeout_s: self.shutdown_timeout_s.unwrap_or(old.shutdown_timeout_s),
-            maintenance_until: self.maintenance_s.map_or(old.maintenance_until, end),
+            maintenance_until: self.maintenance_s.map_or(old.maintenance_until, maintenance_end),
             requires_second_factor: self.requires_second_factor.unwrap_or(old.requires_second_factor),
             update_hour: self.update_hour.unwrap_or(old.update_hour),
             update_window_h: self.update_window_h.unwrap_or(old.update_window_h),

@@ -268,10 +268,10 @@ impl Entry {
         match self {
             Self::Domain(_) | Self::Service(_) | Self::Role(_) | Self::Policy(_) => Vec::new(),
             Self::Region(child) => region(&child.parent_region_id).into_iter().collect(),
-            Self::Endpoint(endpoint) => region(&endpoint.region_id)
-                .into_iter()
-                .chain([entry(EntryKind::Service, &endpoint.service_id)])
-                .collect(),
+            Self::Endpoint(endpoint) => {
+                let service = entry(EntryKind::Service, &endpoint.service_id);
+                region(&endpoint.region_id).into_iter().chain([service]).collect()
+            }
             Self::Group(group) if group.domain_id == DEFAULT_DOMAIN => Vec::new(),
             Self::Group(group) => vec![entry(EntryKind::Domain, &group.domain_id)],
             Self::Membership(membership) => {
@@ -288,12 +288,13 @@ impl Entry {
                     entry(EntryKind::Role, &assignment.role_id),
                 ]
             }
-            Self::Credential(credential) => credential
-                .project_id
-                .map(Target::Project)
-                .into_iter()
-                .chain([Target::User(credential.user_id)])
-                .collect(),
+            Self::Credential(credential) => {
+                let user = Target::User(credential.user_id);
+                match credential.project_id {
+                    Some(project) => vec![Target::Project(project), user],
+                    None => vec![user],
+                }
+            }
         }
     }
 }

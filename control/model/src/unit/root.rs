@@ -186,6 +186,7 @@ impl Recipe {
         let heading = format!("Package: {}\n", packages(self.software, self.version).first()?);
         let package = dpkg_status.split("\n\n").find(|package| package.starts_with(&heading))?;
         let version = package.lines().find_map(|line| line.strip_prefix("Version: "))?;
+        // A Debian version may start with an epoch, as in `1:10.11.6`.
         version.rsplit(':').next().filter(|version| !self.has_version(version))
     }
 
@@ -217,15 +218,6 @@ impl Recipe {
     /// The arguments with which `mmdebstrap` writes the root to its standard output, as a tar archive. Without a mirror it
     /// uses Debian's own.
     pub fn mmdebstrap_arguments(&self, further: &BTreeSet<String>, mirror: Option<&str>) -> Vec<String> {
-        let mut included = packages(self.software, self.version);
-        included.extend(["ca-certificates", "netbase", "tzdata"].map(String::from));
-        // Debian 13 has moved names such as `Europe/Kiev` to `tzdata-legacy`.
-        if self.suite >= Suite::Trixie {
-            included.push("tzdata-legacy".into());
-        }
-        included.extend(self.optional_packages().split_whitespace().map(String::from));
-        included.extend(further.iter().cloned());
-
         let options = [
             "--variant=essential",
             "--format=tar",
@@ -244,21 +236,34 @@ impl Recipe {
         ];
 
         let suite = self.suite.codename();
-        let sources = match mirror {
-            Some(url) => {
-                let url = url.trim_end_matches('/');
-                vec![
-                    format!("deb {url} {suite} main"),
-                    format!("deb {url} {suite}-updates main"),
-                    format!("deb {url}-security {suite}-security main"),
-                ]
-            }
-            None => Vec::new(),
-        };
-
+        let sources = mirror.map(|url| apt_sources(url, suite)).unwrap_or_default();
+        let included = self.included_packages(further);
         let target = [format!("--include={}", included.join(",")), "--".into(), suite.into(), "-".into()];
         options.into_iter().map(String::from).chain(target).chain(sources).collect()
     }
+
+    /// The packages that a build installs, ending with the `further` ones.
+    fn included_packages(&self, further: &BTreeSet<String>) -> Vec<String> {
+        let mut included = packages(self.software, self.version);
+        included.extend(["ca-certificates", "netbase", "tzdata"].map(String::from));
+        // Debian 13 has moved names such as `Europe/Kiev` to `tzdata-legacy`.
+        if self.suite >= Suite::Trixie {
+            included.push("tzdata-legacy".into());
+        }
+        included.extend(self.optional_packages().split_whitespace().map(String::from));
+        included.extend(further.iter().cloned());
+        included
+    }
+}
+
+/// The lines of `sources.list` for a Debian release on a mirror.
+fn apt_sources(mirror: &str, suite: &str) -> Vec<String> {
+    let url = mirror.trim_end_matches('/');
+    vec![
+        format!("deb {url} {suite} main"),
+        format!("deb {url} {suite}-updates main"),
+        format!("deb {url}-security {suite}-security main"),
+    ]
 }
 
 /// Whether a text is the name of a Debian package, and means nothing else to apt.

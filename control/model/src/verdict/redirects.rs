@@ -62,25 +62,23 @@ impl Trail {
             ("x-forwarded-proto", "https"),
             ("x-forwarded-for", "127.0.0.1"),
         ];
+        let mut headers = Vec::from(fixed.map(|(name, value)| (name, value.to_owned())));
 
-        let cookies: Vec<String> =
-            self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        let cookie = (!cookies.is_empty()).then(|| ("cookie", cookies.join("; ")));
-        fixed.into_iter().map(|(name, value)| (name, value.to_owned())).chain(cookie).collect()
+        if !self.cookies.is_empty() {
+            let cookies: Vec<String> =
+                self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            headers.push(("cookie", cookies.join("; ")));
+        }
+        headers
     }
 
     /// Takes a redirect with its `Location` and `Set-Cookie` headers.
     pub fn turn<'a>(&mut self, location: &str, cookies: impl Iterator<Item = &'a str>) -> Turn {
         let Some((host, target)) = self.resolve(location) else { return Turn::Leave };
-        let is_own = |route: &Route| {
-            let rest = target.strip_prefix(route.path.as_str());
-            route.host == host && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?']))
-        };
-        let is_own = self.routes.iter().any(is_own) || self.routes.is_empty() && host == self.host;
         let leaves_https =
             location.get(.."http:".len()).is_some_and(|scheme| scheme.eq_ignore_ascii_case("http:"));
         let prefers_http = self.allows_http && leaves_https && host == self.host && target == self.target;
-        if !is_own || prefers_http {
+        if !self.is_own_page(&host, &target) || prefers_http {
             return Turn::Leave;
         }
 
@@ -93,6 +91,18 @@ impl Trail {
         self.target = target;
         self.redirects += 1;
         if self.redirects > REDIRECTS_MAX { Turn::Loop } else { Turn::Follow }
+    }
+
+    /// Whether a page belongs to the application. Without routes, all pages of the current host do.
+    fn is_own_page(&self, host: &str, target: &str) -> bool {
+        if self.routes.is_empty() {
+            return host == self.host;
+        }
+
+        self.routes.iter().any(|route| {
+            let rest = target.strip_prefix(route.path.as_str());
+            route.host == host && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?']))
+        })
     }
 
     /// The host and the target of a location; `None` if a check cannot request it.
@@ -111,18 +121,25 @@ impl Trail {
         };
 
         let Some(absolute) = reference.strip_prefix("//") else {
-            let base = match reference.chars().next() {
-                Some('/') => "",
-                Some('?') => self.path(),
-                Some(_) => self.path().trim_end_matches(|letter| letter != '/'),
-                None => &self.target,
-            };
+            let base = self.base_of(reference);
             return Some((self.host.clone(), without_dots(&format!("{base}{reference}"))));
         };
+
         let (authority, target) = absolute.split_at(absolute.find(['/', '?']).unwrap_or(absolute.len()));
         // Another port stays in the host, which then matches no route.
         let host = authority.strip_suffix(":443").unwrap_or(authority);
         Some((host.to_ascii_lowercase(), without_dots(target)))
+    }
+
+    /// The part of the current target that a relative reference is appended to.
+    fn base_of(&self, reference: &str) -> &str {
+        match reference.chars().next() {
+            Some('/') => "",
+            Some('?') => self.path(),
+            // The reference replaces the path's last segment.
+            Some(_) => self.path().trim_end_matches(|letter| letter != '/'),
+            None => &self.target,
+        }
     }
 }
 

@@ -130,9 +130,11 @@ impl SavedKind {
 
     /// Parses the name of an object kind. The kind for the city itself is not accepted.
     pub fn from_word(word: &str) -> Option<Self> {
-        let mut all =
-            [Self::App, Self::Share, Self::Database, Self::Vm, Self::Volume, Self::Project].into_iter();
-        all.find(|kind| kind.word() == word || (word == "db" && *kind == Self::Database))
+        if word == "db" {
+            return Some(Self::Database);
+        }
+        let kinds = [Self::App, Self::Share, Self::Database, Self::Vm, Self::Volume, Self::Project];
+        kinds.into_iter().find(|kind| kind.word() == word)
     }
 }
 

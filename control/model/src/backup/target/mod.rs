@@ -121,7 +121,11 @@ impl TargetSettings {
     pub fn scheduled_turn(&self, now: Timestamp) -> Timestamp {
         let every_ms = self.every_ms();
         let offset_ms = u64::from(self.at_minute) * MINUTE_MS % every_ms;
-        Timestamp(now.0.saturating_sub((now.0 + EPOCH_AFTER_MONDAY_MS + every_ms - offset_ms) % every_ms))
+
+        // The schedule counts from a Monday. Adding one interval keeps the subtraction from underflowing.
+        let since_monday_ms = now.0 + EPOCH_AFTER_MONDAY_MS;
+        let since_turn_ms = (since_monday_ms + every_ms - offset_ms) % every_ms;
+        Timestamp(now.0.saturating_sub(since_turn_ms))
     }
 }
 

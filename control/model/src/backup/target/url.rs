@@ -8,6 +8,7 @@ use crate::{Name, Text, control_character, texts};
 /// Maximum URL length. It is limited because two-person approval requests contain the URL.
 const URL_BYTES_MAX: usize = 512;
 const SSH_PORT: u16 = 22;
+const PRIVATE_DOMAINS: [&str; 4] = [".local", ".lan", ".internal", ".home.arpa"];
 
 impl TargetLocation {
     /// Parses a target's URL. The SSH host keys and the CA are not part of a URL, and are left empty.
@@ -20,7 +21,7 @@ impl TargetLocation {
         }
 
         if url.starts_with('/') {
-            let path = normalised(url)?;
+            let path = normalise_path(url)?;
             if path.is_empty() {
                 return Err(texts::must_be_folder_below());
             }
@@ -42,9 +43,9 @@ impl TargetLocation {
 
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         match scheme.to_ascii_lowercase().as_str() {
-            "sftp" | "ssh" => sftp(authority, &normalised(path)?),
-            "s3" | "https" | "s3:https" => s3("https", authority, &normalised(path)?),
-            "http" | "s3:http" => s3("http", authority, &normalised(path)?),
+            "sftp" | "ssh" => parse_sftp(authority, &normalise_path(path)?),
+            "s3" | "https" | "s3:https" => parse_s3("https", authority, &normalise_path(path)?),
+            "http" | "s3:http" => parse_s3("http", authority, &normalise_path(path)?),
             "smb" | "cifs" | "nfs" => Err(texts::mount_share_on_servers_name()),
             _ => Err(texts::write_folder_sftp_user_host()),
         }
@@ -72,7 +73,11 @@ impl TargetLocation {
     pub fn host(&self) -> Option<&str> {
         match self {
             Self::Sftp { host, .. } => Some(host.as_str()),
-            Self::S3 { endpoint, .. } => Some(host_and_port(endpoint.split_once("://")?.1).ok()?.0),
+            Self::S3 { endpoint, .. } => {
+                let (_, authority) = endpoint.split_once("://")?;
+                let (host, _) = parse_host_and_port(authority).ok()?;
+                Some(host)
+            }
             Self::Folder { .. } | Self::Partner { .. } => None,
         }
     }
@@ -83,18 +88,13 @@ impl TargetLocation {
         match host.parse::<IpAddr>() {
             Ok(IpAddr::V4(ip)) => ip.is_private() || ip.is_loopback(),
             Ok(IpAddr::V6(ip)) => ip.is_unique_local() || ip.is_loopback(),
-            Err(_) => {
-                !host.contains('.')
-                    || [".local", ".lan", ".internal", ".home.arpa"]
-                        .iter()
-                        .any(|suffix| host.ends_with(suffix))
-            }
+            Err(_) => !host.contains('.') || PRIVATE_DOMAINS.iter().any(|domain| host.ends_with(domain)),
         }
     }
 }
 
 /// Removes empty components and leading and trailing slashes.
-fn normalised(path: &str) -> Result<String, Text> {
+fn normalise_path(path: &str) -> Result<String, Text> {
     let parts: Vec<&str> = path.split('/').filter(|segment| !matches!(*segment, "" | ".")).collect();
     if parts.contains(&"..") { Err(texts::must_not_contain()) } else { Ok(parts.join("/")) }
 }
@@ -106,7 +106,8 @@ fn is_word(text: &str, punctuation: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
 
-fn host_and_port(text: &str) -> Result<(&str, Option<u16>), Text> {
+/// Parses `HOST` or `HOST:PORT`. An IPv6 address stands in brackets, and is returned without them.
+fn parse_host_and_port(text: &str) -> Result<(&str, Option<u16>), Text> {
     let malformed = texts::write_host_as_name_name;
 
     let (host, port) = match text.rsplit_once(':') {
@@ -124,7 +125,7 @@ fn host_and_port(text: &str) -> Result<(&str, Option<u16>), Text> {
     }
 }
 
-fn sftp(authority: &str, path: &str) -> Result<TargetLocation, Text> {
+fn parse_sftp(authority: &str, path: &str) -> Result<TargetLocation, Text> {
     let malformed = || texts::needs_user_folder().colon(&"sftp://USER@HOST/PATH");
 
     let (user, address) = authority.rsplit_once('@').ok_or_else(malformed)?;
@@ -132,7 +133,7 @@ fn sftp(authority: &str, path: &str) -> Result<TargetLocation, Text> {
         return Err(texts::must_not_contain_password_or());
     }
 
-    let (host, port) = host_and_port(address)?;
+    let (host, port) = parse_host_and_port(address)?;
     if !is_word(user, ".-_@") || matches!(path, "" | "~") {
         return Err(malformed());
     }
@@ -149,13 +150,13 @@ fn sftp(authority: &str, path: &str) -> Result<TargetLocation, Text> {
     })
 }
 
-fn s3(scheme: &str, authority: &str, path: &str) -> Result<TargetLocation, Text> {
+fn parse_s3(scheme: &str, authority: &str, path: &str) -> Result<TargetLocation, Text> {
     if authority.contains('@') || path.contains(['@', '?']) {
         return Err(texts::must_not_contain_password_or());
     }
 
     let authority = authority.to_ascii_lowercase();
-    let (host, _) = host_and_port(&authority)?;
+    let (host, _) = parse_host_and_port(&authority)?;
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
     if !is_word(bucket, ".-_") {
         return Err(texts::needs_host_bucket().colon(&"s3://HOST/BUCKET/PREFIX"));

@@ -196,8 +196,9 @@ impl Vault {
     pub fn is_backup_due(&self, now: Timestamp) -> bool {
         let every_ms = self.settings.every_s * 1000;
         let is_due = |last: &VaultRun| {
-            now.since_ms(last.started_at) >= every_ms
-                || last.failed > 0 && now.since_ms(last.ended_at) >= RETRY_MS
+            let has_interval_passed = now.since_ms(last.started_at) >= every_ms;
+            let is_retry_due = last.failed > 0 && now.since_ms(last.ended_at) >= RETRY_MS;
+            has_interval_passed || is_retry_due
         };
         self.backup_request.is_some() || self.last_backup.as_ref().is_none_or(is_due)
     }
@@ -206,7 +207,9 @@ impl Vault {
     /// finish.
     pub fn is_overdue(&self, now: Timestamp) -> bool {
         let every_ms = self.settings.every_s * 1000;
-        now.since_ms(self.complete_at.unwrap_or(self.added_at)) > every_ms + every_ms.max(2 * RETRY_MS)
+        let grace_ms = every_ms.max(2 * RETRY_MS);
+        let waiting_since = self.complete_at.unwrap_or(self.added_at);
+        now.since_ms(waiting_since) > every_ms + grace_ms
     }
 }
 

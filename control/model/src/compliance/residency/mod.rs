@@ -73,13 +73,13 @@ impl LegalBasis {
         if EEA.contains(&country) {
             return Self::Eea;
         }
-
-        match ADEQUATE.contains(&country) {
-            // Implementing decision (EU) 2021/1772, as it was prolonged in December 2025.
-            true if country == "GB" => Self::Adequacy { ends: Day::new(2031, 12, 27) },
-            true => Self::Adequacy { ends: None },
-            false => Self::None,
+        if !ADEQUATE.contains(&country) {
+            return Self::None;
         }
+
+        // Implementing decision (EU) 2021/1772, as it was prolonged in December 2025.
+        let ends = if country == "GB" { Day::new(2031, 12, 27) } else { None };
+        Self::Adequacy { ends }
     }
 
     /// The basis in effect at `now`: an expired decision counts as no basis.
@@ -354,8 +354,8 @@ impl Policy {
     pub fn forbids(&self, data: Data, location: Location, now: Timestamp) -> Option<Forbidden> {
         let location = Location { basis: location.basis.at(now), ..location };
         let breaks = |clause: &Clause| clause.class <= data.class && !clause.allows(data.home, location);
-        let (at, clause) = self.clauses.iter().enumerate().find(|(_, clause)| breaks(clause))?;
-        Some(Forbidden { clause: at as u64 + 1, sentence: clause.sentence() })
+        let (index, clause) = self.clauses.iter().enumerate().find(|(_, clause)| breaks(clause))?;
+        Some(Forbidden { clause: index as u64 + 1, sentence: clause.sentence() })
     }
 }
 

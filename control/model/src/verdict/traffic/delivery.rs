@@ -81,6 +81,12 @@ struct Chain {
     at_ms: u64,
 }
 
+impl Chain {
+    fn is_continued_by(&self, request: Request<'_>, now_ms: u64) -> bool {
+        self.next_url == request.url() && now_ms.saturating_sub(self.at_ms) < FOLLOWED_WITHIN_MS
+    }
+}
+
 /// What a delivery shows about a page.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Arrival {
@@ -111,12 +117,12 @@ impl Readers {
         now_ms: u64,
     ) -> Option<Arrival> {
         match delivery {
-            Delivery::Page { bytes } => self.receive(request, bytes, size, now_ms),
-            Delivery::Redirect { target } => self.follow(request, target, size, now_ms),
+            Delivery::Page { bytes } => self.judge_page(request, bytes, size, now_ms),
+            Delivery::Redirect { target } => self.judge_redirect(request, target, size, now_ms),
         }
     }
 
-    fn receive(
+    fn judge_page(
         &mut self,
         request: Request<'_>,
         bytes: usize,
@@ -140,18 +146,23 @@ impl Readers {
         Some(Arrival::Whole)
     }
 
-    fn follow(&mut self, request: Request<'_>, target: &str, size: &Size, now_ms: u64) -> Option<Arrival> {
+    fn judge_redirect(
+        &mut self,
+        request: Request<'_>,
+        target: &str,
+        size: &Size,
+        now_ms: u64,
+    ) -> Option<Arrival> {
         if !self.includes(request.visitor) {
             return None;
         }
 
-        let position = self.chains.iter().position(|chain| chain.visitor == request.visitor);
-        let earlier = position.and_then(|position| self.chains.remove(position)).filter(|chain| {
-            chain.next_url == request.url() && now_ms.saturating_sub(chain.at_ms) < FOLLOWED_WITHIN_MS
-        });
+        let earlier = self.take_chain(request.visitor).filter(|chain| chain.is_continued_by(request, now_ms));
         let redirects = earlier.as_ref().map_or(1, |chain| chain.redirects.saturating_add(1));
-        let own_page = (size.answers > 0).then(|| request.page());
-        let wanted_page = earlier.map_or(own_page, |chain| chain.wanted_page);
+        let wanted_page = match earlier {
+            Some(chain) => chain.wanted_page,
+            None => (size.answers > 0).then(|| request.page()),
+        };
 
         self.chains.truncate(CHAINS_MAX - 1);
         if redirects < LOOP_REDIRECTS {
@@ -161,6 +172,11 @@ impl Readers {
             return None;
         }
         wanted_page.map(|page| Arrival::Broken { page, fault: Fault::Loop })
+    }
+
+    fn take_chain(&mut self, visitor: u32) -> Option<Chain> {
+        let position = self.chains.iter().position(|chain| chain.visitor == visitor)?;
+        self.chains.remove(position)
     }
 }
 
@@ -195,6 +211,7 @@ pub fn undelivered(reports: &[Traffic], age_ms_max: u64) -> Option<Failing> {
         return None;
     }
 
-    let Miss { method, path, fault, .. } = misses.last()?.1.clone();
+    let &(_, example) = misses.last()?;
+    let Miss { method, path, fault, .. } = example.clone();
     Some(Failing { failures, requests, method, path, fault })
 }

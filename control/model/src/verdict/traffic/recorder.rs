@@ -21,8 +21,10 @@ const UNUSED_AFTER_MS: u64 = 24 * 3_600_000;
 const ADMITTED_MAX: usize = 16;
 /// Maximum number of visitors that are watched for scanning.
 const STRAYS_MAX: usize = 32;
-/// A visitor is a scanner at this many points. Each page that has never worked gives two if it is refused, and one if it fails.
+/// A visitor is a scanner at this many points. Each page that has never worked gives points if it is refused or fails.
 const SCANNER_POINTS: u8 = 8;
+const REFUSAL_POINTS: u8 = 2;
+const FAILURE_POINTS: u8 = 1;
 const SCANNER_FORGOTTEN_AFTER_MS: u64 = 600_000;
 /// A request hangs if it has waited this long, and twice as long as the page's slow answers take.
 const HANGS_MS_MIN: u64 = 2_000;
@@ -75,7 +77,7 @@ struct Trouble {
 }
 
 impl Page {
-    fn fail(&mut self, now_ms: u64) {
+    fn count_failure(&mut self, now_ms: u64) {
         self.trouble.take_if(|trouble| now_ms.saturating_sub(trouble.last_ms) > MEMORY_MS);
         let trouble = self.trouble.get_or_insert_default();
         trouble.failures += 1;
@@ -84,14 +86,26 @@ impl Page {
     }
 
     /// Counts a success, and returns whether the page has recovered with it.
-    fn recovers(&mut self) -> bool {
-        let has_recovered = |trouble: &mut Trouble| {
-            trouble.served_since += 1;
-            // One failure does not show how far apart they are.
-            let needed = RECOVERED_AFTER + RECOVERED_AFTER_GAPS * trouble.served_between / trouble.failures;
-            trouble.failures > 1 && trouble.served_since >= needed
-        };
-        self.trouble.take_if(has_recovered).is_some()
+    fn count_success(&mut self) -> bool {
+        let Some(trouble) = &mut self.trouble else { return false };
+        trouble.served_since += 1;
+
+        let needed = RECOVERED_AFTER + RECOVERED_AFTER_GAPS * trouble.served_between / trouble.failures;
+        // One failure does not show how far apart they are.
+        let has_recovered = trouble.failures > 1 && trouble.served_since >= needed;
+        if has_recovered {
+            self.trouble = None;
+        }
+        has_recovered
+    }
+
+    /// Learns how long the page's slow answers take.
+    fn learn_wait(&mut self, purpose: Purpose, waited_ms: u64) {
+        // One patient visitor does not make a quick page a slow one.
+        let believed_ms =
+            if self.uses < USES_MAX { waited_ms } else { waited_ms.min(2 * self.slow_ms + HANGS_MS_MIN / 2) };
+        self.slow_ms = believed_ms.max(self.slow_ms * 7 / 8);
+        self.has_kept_script_waiting |= purpose == Purpose::Background && waited_ms >= HANGS_MS_MIN;
     }
 
     fn used_ms(&self) -> u64 {
@@ -139,17 +153,18 @@ pub struct Recorder {
 impl Recorder {
     /// Records a request that has waited `waited_ms`. Returns false if it may still be answered in good time, and was not recorded.
     pub fn record(&mut self, request: Request<'_>, answer: Answer, waited_ms: u64, now_ms: u64) -> bool {
-        self.learn(now_ms);
-        if matches!(answer, Answer::Status(_) | Answer::Blank | Answer::ErrorText)
-            && self.connections.recovers()
-        {
-            self.forget_failures(CONNECTIONS);
+        self.learn_usual(now_ms);
+        if matches!(answer, Answer::Status(_) | Answer::Blank | Answer::ErrorText) {
+            let have_connections_recovered = self.connections.count_success();
+            if have_connections_recovered {
+                self.forget_failures(CONNECTIONS);
+            }
         }
 
         let key = request.page();
         match answer {
-            Answer::Status(status @ 400..500) => self.miss(key, request, Fault::Status(status), now_ms),
-            Answer::Blank => self.miss(key, request, Fault::Blank, now_ms),
+            Answer::Status(status @ 400..500) => self.note_miss(key, request, Fault::Status(status), now_ms),
+            Answer::Blank => self.note_miss(key, request, Fault::Blank, now_ms),
             Answer::Status(_) | Answer::ErrorText | Answer::Awaited | Answer::Unreachable => {}
         }
 
@@ -159,38 +174,48 @@ impl Recorder {
 
         match answer {
             Answer::Awaited if !hangs(request, page, waited_ms) => return false,
-            Answer::Awaited => self.fail(key, request, Fault::Hang, now_ms),
-            Answer::Unreachable => self.fail(CONNECTIONS, request, Fault::Unreachable, now_ms),
-            Answer::ErrorText => self.fail(key, request, Fault::ErrorText, now_ms),
-            Answer::Status(status @ 500..) => self.fail(key, request, Fault::Status(status), now_ms),
-            Answer::Status(401 | 403) if is_known_front_page && !self.admitted.contains(&request.visitor) => {
-            }
-            Answer::Status(status @ (401 | 403 | 404)) if is_known_front_page => {
-                self.fail(key, request, Fault::Status(status), now_ms);
+            Answer::Awaited => self.record_failure(key, request, Fault::Hang, now_ms),
+            Answer::Unreachable => self.record_failure(CONNECTIONS, request, Fault::Unreachable, now_ms),
+            Answer::ErrorText => self.record_failure(key, request, Fault::ErrorText, now_ms),
+            Answer::Status(status @ 500..) => {
+                self.record_failure(key, request, Fault::Status(status), now_ms)
             }
             Answer::Status(400..) if page.is_none() => {
-                self.stray(request.visitor, key, 2, now_ms);
+                self.note_stray(request.visitor, key, REFUSAL_POINTS, now_ms);
             }
-            Answer::Status(400..) => {}
-            Answer::Blank if is_known_front_page => self.fail(key, request, Fault::Blank, now_ms),
-            Answer::Blank if request.is_front_page => self.slot(now_ms).served += 1,
-            Answer::Blank => self.succeed(key, request, waited_ms, now_ms),
+            Answer::Status(status @ 400..) => {
+                if is_known_front_page && self.is_front_page_failure(status, request.visitor) {
+                    self.record_failure(key, request, Fault::Status(status), now_ms);
+                }
+            }
+            Answer::Blank if is_known_front_page => self.record_failure(key, request, Fault::Blank, now_ms),
+            Answer::Blank if request.is_front_page => self.current_slot(now_ms).served += 1,
+            Answer::Blank => self.record_success(key, request, waited_ms, now_ms),
             Answer::Status(_) => {
                 let is_repetition = page.is_some_and(|page| {
                     page.success.visitor == request.visitor && page.success.url == request.url()
                 });
                 if !is_repetition && request.is_inner_page() {
-                    self.slot(now_ms).views.found += 1;
+                    self.current_slot(now_ms).views.found += 1;
                 }
                 if !is_repetition && request.is_asset() {
-                    self.slot(now_ms).views.assets.whole += 1;
+                    self.current_slot(now_ms).views.assets.whole += 1;
                 }
-                self.succeed(key, request, waited_ms, now_ms);
+                self.record_success(key, request, waited_ms, now_ms);
                 self.note_content(key, request, waited_ms, now_ms);
                 self.note_asset(key, request);
             }
         }
         true
+    }
+
+    /// Whether a 4xx status from a front page that has worked is a failure.
+    fn is_front_page_failure(&self, status: u16, visitor: u32) -> bool {
+        match status {
+            401 | 403 => self.admitted.contains(&visitor),
+            404 => true,
+            _ => false,
+        }
     }
 
     /// Adds what the visitor has got to a request that has been recorded.
@@ -206,12 +231,12 @@ impl Recorder {
                 for slot in &mut self.slots {
                     slot.views.arrivals.misses.retain(|miss| miss.page != key);
                 }
-                self.slot(now_ms).views.arrivals.whole += u64::from(request.is_inner_page());
+                self.current_slot(now_ms).views.arrivals.whole += u64::from(request.is_inner_page());
             }
             Some(Arrival::Broken { page, fault }) => {
                 // All addresses of a page count as one, because its ids may have been deleted.
                 let miss = Miss { page, address: page, ..Miss::of(request, fault, now_ms) };
-                self.slot(now_ms).views.arrivals.add(miss);
+                self.current_slot(now_ms).views.arrivals.add(miss);
             }
             None => {}
         }
@@ -231,22 +256,19 @@ impl Recorder {
         };
         let successes = slots.iter().flat_map(|slot| &slot.failures).filter_map(|row| success_of(row.page));
         let scanners = self.strays.iter().filter(|(_, stray)| stray.points_at(now_ms) >= SCANNER_POINTS);
+        let regular_pages = self.pages.values().filter(|page| page.is_inner && page.content.is_regular());
         Some(Traffic {
             now_ms,
             successes: successes.collect(),
             slots,
             scanners: scanners.map(|(visitor, _)| *visitor).collect(),
             usual: self.usual,
-            regular_pages: self
-                .pages
-                .values()
-                .filter(|page| page.is_inner && page.content.is_regular())
-                .count(),
+            regular_pages: regular_pages.count(),
         })
     }
 
     /// Adds a finished minute to what is usual, unless it was bad. An outage thus never becomes usual.
-    fn learn(&mut self, now_ms: u64) {
+    fn learn_usual(&mut self, now_ms: u64) {
         if now_ms.saturating_sub(self.minute_start_ms) < LEARNED_EVERY_MS {
             return;
         }
@@ -263,7 +285,7 @@ impl Recorder {
         }
     }
 
-    fn slot(&mut self, now_ms: u64) -> &mut Slot {
+    fn current_slot(&mut self, now_ms: u64) -> &mut Slot {
         let start_ms = now_ms - now_ms % SLOT_MS;
         if self.slots.back().is_none_or(|slot| slot.start_ms < start_ms) {
             self.slots.retain(|slot| start_ms - slot.start_ms < MEMORY_MS);
@@ -272,8 +294,8 @@ impl Recorder {
         self.slots.back_mut().expect("a slot was just added")
     }
 
-    fn succeed(&mut self, key: u32, request: Request<'_>, waited_ms: u64, now_ms: u64) {
-        self.slot(now_ms).served += 1;
+    fn record_success(&mut self, key: u32, request: Request<'_>, waited_ms: u64, now_ms: u64) {
+        self.current_slot(now_ms).served += 1;
         self.minute.requests += 1;
         self.connections.success.at_ms = now_ms;
         if request.is_front_page && !self.admitted.contains(&request.visitor) {
@@ -282,26 +304,28 @@ impl Recorder {
         }
 
         if self.pages.len() >= PAGES_MAX && !self.pages.contains_key(&key) {
-            let worth = |page: &Page| {
-                let is_in_use = now_ms.saturating_sub(page.used_ms()) < UNUSED_AFTER_MS;
-                (is_in_use, page.uses, page.used_ms())
-            };
-            if let Some((&least, _)) = self.pages.iter().min_by_key(|(_, page)| worth(page)) {
-                self.pages.remove(&least);
-            }
+            self.forget_least_used_page(now_ms);
         }
 
         let page = self.pages.entry(key).or_default();
         let is_first = page.uses == 0;
         page.success = Success { visitor: request.visitor, url: request.url(), at_ms: now_ms };
         page.uses = USES_MAX.min(page.uses + 1);
-        // One patient visitor does not make a quick page a slow one.
-        let believed_ms =
-            if page.uses < USES_MAX { waited_ms } else { waited_ms.min(2 * page.slow_ms + HANGS_MS_MIN / 2) };
-        page.slow_ms = believed_ms.max(page.slow_ms * 7 / 8);
-        page.has_kept_script_waiting |= request.purpose == Purpose::Background && waited_ms >= HANGS_MS_MIN;
-        if page.recovers() || is_first {
+        page.learn_wait(request.purpose, waited_ms);
+
+        let has_recovered = page.count_success();
+        if has_recovered || is_first {
             self.forget_failures(key);
+        }
+    }
+
+    fn forget_least_used_page(&mut self, now_ms: u64) {
+        let worth = |page: &Page| {
+            let is_in_use = now_ms.saturating_sub(page.used_ms()) < UNUSED_AFTER_MS;
+            (is_in_use, page.uses, page.used_ms())
+        };
+        if let Some((&least, _)) = self.pages.iter().min_by_key(|(_, page)| worth(page)) {
+            self.pages.remove(&least);
         }
     }
 
@@ -317,11 +341,14 @@ impl Recorder {
         let is_slow = is_timed && page.content.time(waited_ms, now_ms);
         page.content.add(page.success.url, request.code);
         page.is_inner = request.is_inner_page();
-        if std::mem::take(&mut page.is_missed) {
-            self.slots.iter_mut().for_each(|slot| slot.views.misses.retain(|miss| miss.page != key));
+        if page.is_missed {
+            page.is_missed = false;
+            for slot in &mut self.slots {
+                slot.views.misses.retain(|miss| miss.page != key);
+            }
         }
 
-        let views = &mut self.slot(now_ms).views;
+        let views = &mut self.current_slot(now_ms).views;
         views.timed += u64::from(is_timed);
         views.slow += u64::from(is_slow);
     }
@@ -334,7 +361,8 @@ impl Recorder {
         let Some(page) = self.pages.get_mut(&key) else { return };
 
         page.content.add(page.success.url, request.code);
-        if std::mem::take(&mut page.is_missed) {
+        if page.is_missed {
+            page.is_missed = false;
             for slot in &mut self.slots {
                 slot.views.assets.misses.retain(|miss| miss.page != key);
             }
@@ -343,20 +371,20 @@ impl Recorder {
 
     /// Records that a reader misses a file which the same code has served. Other sites keep links to deleted files, and a
     /// release renames its own.
-    fn miss_asset(&mut self, key: u32, request: Request<'_>, fault: Fault, now_ms: u64) {
+    fn note_missing_asset(&mut self, key: u32, request: Request<'_>, fault: Fault, now_ms: u64) {
         let Some(page) = self.pages.get_mut(&key) else { return };
-        let was_there = page.content.was_at(request.url()) && page.content.code == request.code;
+        let was_served = page.content.was_at(request.url()) && page.content.code == request.code;
         let is_gone = matches!(fault, Fault::Status(404 | 410));
-        if was_there && is_gone && self.readers.includes(request.visitor) {
+        if was_served && is_gone && self.readers.includes(request.visitor) {
             page.is_missed = true;
-            self.slot(now_ms).views.assets.add(Miss::of(request, fault, now_ms));
+            self.current_slot(now_ms).views.assets.add(Miss::of(request, fault, now_ms));
         }
     }
 
     /// Records a refusal or an empty answer, if the visitor could expect content.
-    fn miss(&mut self, key: u32, request: Request<'_>, fault: Fault, now_ms: u64) {
+    fn note_miss(&mut self, key: u32, request: Request<'_>, fault: Fault, now_ms: u64) {
         if request.is_asset() {
-            return self.miss_asset(key, request, fault, now_ms);
+            return self.note_missing_asset(key, request, fault, now_ms);
         }
         let Some(page) = self.pages.get_mut(&key) else { return };
         // Strangers guess ids, and a site may refuse them on purpose.
@@ -370,7 +398,7 @@ impl Recorder {
         let follows_release = page.content.code != request.code;
 
         let address = request.address();
-        let views = &mut self.slot(now_ms).views;
+        let views = &mut self.current_slot(now_ms).views;
         if views.misses.iter().any(|miss| miss.address == address && miss.visitor == request.visitor) {
             return;
         }
@@ -383,51 +411,60 @@ impl Recorder {
     /// Empties a page's rows. They stay, so that the report has the page's last success, which other routers may lack.
     fn forget_failures(&mut self, page: u32) {
         let rows = self.slots.iter_mut().flat_map(|slot| &mut slot.failures);
-        rows.filter(|row| row.page == page).for_each(|row| row.count = 0);
+        for row in rows.filter(|row| row.page == page) {
+            row.count = 0;
+        }
     }
 
-    fn fail(&mut self, key: u32, request: Request<'_>, fault: Fault, now_ms: u64) {
+    fn record_failure(&mut self, key: u32, request: Request<'_>, fault: Fault, now_ms: u64) {
         let page = if key == CONNECTIONS { Some(&mut self.connections) } else { self.pages.get_mut(&key) };
-        let has_worked = page.map(|page| page.fail(now_ms)).is_some();
-        if has_worked {
+        let has_worked = page.is_some();
+        if let Some(page) = page {
+            page.count_failure(now_ms);
             self.minute.requests += 1;
             self.minute.failures += 1;
-        } else if self.stray(request.visitor, key, 1, now_ms) >= SCANNER_POINTS {
-            return;
+        } else {
+            let points = self.note_stray(request.visitor, key, FAILURE_POINTS, now_ms);
+            if points >= SCANNER_POINTS {
+                return;
+            }
         }
 
         let url = Some(request.url());
-        let rows = &mut self.slot(now_ms).failures;
-        let own = rows.iter().position(|row| row.page == key && row.visitor == request.visitor);
-        let row = match own {
-            Some(own) => &mut rows[own],
-            None if rows.len() < if has_worked { ROWS_MAX } else { NEW_ROWS_MAX } => {
-                return rows.push(Failures {
-                    page: key,
-                    visitor: request.visitor,
-                    url,
-                    method: request.method_name(),
-                    path: request.path(),
-                    fault,
-                    count: 1,
-                    first_ms: now_ms,
-                    last_ms: now_ms,
-                });
-            }
-            // The slot is full. Keep the total right, at the price of the wrong visitor or page.
-            None => match rows.iter().position(|row| row.page == key) {
-                Some(same_page) => &mut rows[same_page],
-                None if has_worked => &mut rows[ROWS_MAX - 1],
-                None => return,
-            },
+        let rows = &mut self.current_slot(now_ms).failures;
+        let rows_max = if has_worked { ROWS_MAX } else { NEW_ROWS_MAX };
+        let own_row = rows.iter().position(|row| row.page == key && row.visitor == request.visitor);
+        if own_row.is_none() && rows.len() < rows_max {
+            rows.push(Failures {
+                page: key,
+                visitor: request.visitor,
+                url,
+                method: request.method_name(),
+                path: request.path(),
+                fault,
+                count: 1,
+                first_ms: now_ms,
+                last_ms: now_ms,
+            });
+            return;
+        }
+
+        // A full slot keeps the total right, at the price of the wrong visitor or page.
+        let closest_row = own_row.or_else(|| rows.iter().position(|row| row.page == key));
+        let row = match closest_row {
+            Some(index) => &mut rows[index],
+            None if has_worked => &mut rows[ROWS_MAX - 1],
+            None => return,
         };
-        row.url.take_if(|known| Some(*known) != url);
+        if row.url != url {
+            row.url = None;
+        }
         row.count += 1;
         row.last_ms = now_ms;
     }
 
     /// Notes that a visitor has requested a page that has never worked, and returns the visitor's points.
-    fn stray(&mut self, visitor: u32, page: u32, points: u8, now_ms: u64) -> u8 {
+    fn note_stray(&mut self, visitor: u32, page: u32, points: u8, now_ms: u64) -> u8 {
         if self.strays.len() >= STRAYS_MAX && !self.strays.contains_key(&visitor) {
             let worth = |stray: &Stray| (stray.points_at(now_ms), stray.last_ms);
             if let Some((&least, _)) = self.strays.iter().min_by_key(|(_, stray)| worth(stray)) {

@@ -57,8 +57,8 @@ fn without_ids(url: &str) -> impl Iterator<Item = u8> {
     let is_separator = |byte: &u8| !byte.is_ascii_alphanumeric() && !b"-_".contains(byte);
     let bytes = &url.as_bytes()[..url.len().min(HASHED_BYTES_MAX)];
     bytes.split_inclusive(is_separator).flat_map(move |piece| {
-        let (word, separator) =
-            piece.split_at(piece.len() - usize::from(piece.last().is_some_and(is_separator)));
+        let has_separator = piece.last().is_some_and(is_separator);
+        let (word, separator) = piece.split_at(piece.len() - usize::from(has_separator));
         let word: &[u8] = if word.iter().any(u8::is_ascii_digit) { b"*" } else { word };
         word.iter().chain(separator).copied()
     })
@@ -70,9 +70,12 @@ impl Request<'_> {
         hash(traits.iter().flat_map(|bytes| bytes.iter().take(HASHED_BYTES_MAX)).copied())
     }
 
+    /// The key of the requested page. URLs that differ only in ids are one page.
     pub(super) fn page(&self) -> u32 {
-        let front = self.is_front_page.then_some(0);
-        hash(self.method.bytes().chain(without_ids(self.target)).chain(front)).max(CONNECTIONS + 1)
+        let front_page_mark = self.is_front_page.then_some(0);
+        let key = hash(self.method.bytes().chain(without_ids(self.target)).chain(front_page_mark));
+        // No page may have the key that stands for failed connections.
+        key.max(CONNECTIONS + 1)
     }
 
     pub(super) fn url(&self) -> u32 {
@@ -81,18 +84,18 @@ impl Request<'_> {
 
     /// Like [`Self::url`], but equal for the usual spellings of one link.
     pub(super) fn address(&self) -> u32 {
-        let start = self.start();
+        let start = self.target_start();
         let end = TRACKERS.iter().filter_map(|tracker| start.find(tracker)).min().unwrap_or(start.len());
         hash(start[..end].trim_end_matches(['/', '?', '&']).bytes())
     }
 
-    fn start(&self) -> &str {
+    fn target_start(&self) -> &str {
         self.target.get(..HASHED_BYTES_MAX).unwrap_or(self.target)
     }
 
     /// Whether the request is for an image, a style, a script or a font.
     pub(super) fn is_asset(&self) -> bool {
-        let path = self.start().split('?').next().unwrap_or_default();
+        let path = self.target_start().split('?').next().unwrap_or_default();
         let is_known = |ending: &str| ASSETS.iter().any(|asset| asset.eq_ignore_ascii_case(ending));
         path.rsplit_once('.').is_some_and(|(_, ending)| is_known(ending))
     }
@@ -112,7 +115,7 @@ impl Request<'_> {
             Purpose::Navigation => false,
             Purpose::Stream => true,
             Purpose::Background | Purpose::Unknown => {
-                WAITING_WORDS.iter().any(|word| self.start().contains(word))
+                WAITING_WORDS.iter().any(|word| self.target_start().contains(word))
             }
         }
     }

@@ -48,13 +48,15 @@ impl RepositoryName {
 
     /// Splits a path in a target into its repository and the rest.
     pub fn split(path: &str) -> Option<(Self, &str)> {
-        let (first, rest) = path.split_once('/')?;
+        let (first, below_first) = path.split_once('/')?;
         let directory = KeyDirectory::parse(first);
+        let in_directory = if directory.is_some() { below_first } else { path };
 
-        match if directory.is_some() { rest.split_once('/')? } else { (first, rest) } {
-            ("recovery", rest) if directory.is_none() => Some((Self::Recovery, rest)),
-            ("city", rest) => Some((Self::new(directory, None), rest)),
-            ("projects", rest) => {
+        let (name, rest) = in_directory.split_once('/')?;
+        match name {
+            "recovery" if directory.is_none() => Some((Self::Recovery, rest)),
+            "city" => Some((Self::new(directory, None), rest)),
+            "projects" => {
                 let (id, rest) = rest.split_once('/')?;
                 Some((Self::new(directory, Some(id.parse().ok()?)), rest))
             }
@@ -127,8 +129,11 @@ impl RepositoryFile {
         let (repository, rest) = RepositoryName::split(path)?;
         let file = match rest.split_once('/') {
             None => repository.config(),
-            Some((kind, name)) => {
-                repository.file(FileKind::of_directory(kind)?, name.rsplit('/').next()?.parse().ok()?)
+            Some((directory, below)) => {
+                let kind = FileKind::of_directory(directory)?;
+                // A pack is in a subdirectory, which the comparison below checks.
+                let name = below.rsplit('/').next()?;
+                repository.file(kind, name.parse().ok()?)
             }
         };
         (file.to_string() == path).then_some(file)

@@ -67,13 +67,15 @@ impl State {
                 || matches!(operation.phase, OperationPhase::Running | OperationPhase::Succeeded)
         });
 
-        relevant.max_by_key(|operation| operation.epoch).is_some_and(|upgrade| {
-            // A server that was down when the upgrade failed stays drained, and rolls its packages back when it returns.
-            let absent = upgrade.drained.as_ref().and_then(|drained| self.nodes.get(&drained.node));
-            let is_recent = upgrade.ended_at.is_none_or(|at| now.since_ms(at) < ROLLBACK_MS_MAX);
-            upgrade.phase != OperationPhase::Succeeded
-                && (is_recent || absent.is_some_and(|node| node.draining))
-        })
+        let Some(upgrade) = relevant.max_by_key(|operation| operation.epoch) else { return false };
+        if upgrade.phase == OperationPhase::Succeeded {
+            return false;
+        }
+
+        // A server that was down when the upgrade failed stays drained, and rolls its packages back when it returns.
+        let absent = upgrade.drained.as_ref().and_then(|drained| self.nodes.get(&drained.node));
+        let is_recent = upgrade.ended_at.is_none_or(|at| now.since_ms(at) < ROLLBACK_MS_MAX);
+        is_recent || absent.is_some_and(|node| node.draining)
     }
 
     /// The highest protocol version that a node can announce now. The city refuses a version that is two

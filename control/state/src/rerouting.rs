@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Command, Digest, Level, Name,
-    app::settings::{AddedRoot, AppSettings},
+    app::settings::{AddedRoot, AppSettings, MailRelay},
     message::{self, Message},
     released::url::without_login,
     resource::Spec,
@@ -45,16 +45,7 @@ impl State {
         let mut changes = Vec::new();
         if before.mail != after.mail {
             match &after.mail {
-                Some(mail) => {
-                    changes.push(message::set_mail_relay(without_login(&mail.url), &mail.sender));
-                    if let Some(oauth) = &mail.oauth {
-                        changes
-                            .push(message::set_mail_oauth(without_login(&oauth.token_url), &oauth.client_id));
-                    }
-                    if let Some(authority) = mail.authority.as_deref() {
-                        changes.push(message::trust_mail_authority(digest_of(authority)));
-                    }
-                }
+                Some(mail) => changes.extend(describe_relay(mail)),
                 None => changes.push(message::remove_mail_relay()),
             }
         }
@@ -87,16 +78,32 @@ impl State {
         let content =
             |root: &AddedRoot| self.compute.images.get(&root.archive).map(|image| image.content.digest);
         for name in before.roots.keys().chain(after.roots.keys()).collect::<BTreeSet<&Name>>() {
-            match (before.roots.get(name).map(content), after.roots.get(name).map(content)) {
-                (old, new) if old == new => {}
-                (_, Some(Some(digest))) => changes.push(message::set_runtime(name, digest)),
-                (_, Some(None)) => changes.push(message::change_runtime(name)),
-                (_, None) => changes.push(message::remove_runtime(name)),
+            let old_content = before.roots.get(name).map(content);
+            let new_content = after.roots.get(name).map(content);
+            if old_content == new_content {
+                continue;
             }
+            changes.push(match new_content {
+                Some(Some(digest)) => message::set_runtime(name, digest),
+                // The runtime's archive is unknown, so it has no digest.
+                Some(None) => message::change_runtime(name),
+                None => message::remove_runtime(name),
+            });
         }
 
         changes
     }
+}
+
+fn describe_relay(mail: &MailRelay) -> Vec<Message> {
+    let mut messages = vec![message::set_mail_relay(without_login(&mail.url), &mail.sender)];
+    if let Some(oauth) = &mail.oauth {
+        messages.push(message::set_mail_oauth(without_login(&oauth.token_url), &oauth.client_id));
+    }
+    if let Some(authority) = mail.authority.as_deref() {
+        messages.push(message::trust_mail_authority(digest_of(authority)));
+    }
+    messages
 }
 
 fn describe_proxy(proxy: &OutboundProxy) -> Vec<Message> {

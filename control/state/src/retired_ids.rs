@@ -2,7 +2,7 @@
 //! an id would inherit them.
 
 use scp_model::{
-    Command, Event, Kind, Level, Rejection, ResourceKey, Subject,
+    Command, Event, Kind, Level, ProjectId, Rejection, ResourceKey, Subject,
     command::CreateProject,
     encryption::secret::CITY_KEY,
     operation::{OperationFence, Undo},
@@ -46,45 +46,52 @@ impl State {
         let Some((_, project)) = created(command) else { return Ok(()) };
 
         let subject = subject_of(command);
+        let takes_city_key = matches!(command, Command::CreateProject(CreateProject { id: CITY_KEY, .. }));
+        let is_retired = takes_city_key || self.is_id_retired(subject, project);
+        if !is_retired || self.name_of(subject).is_some() {
+            return Ok(());
+        }
+        if fence.is_some_and(|fence| self.repeats_import(fence, subject)) {
+            return Ok(());
+        }
+        Err(Rejection::IdTaken { subject })
+    }
+
+    fn is_id_retired(&self, subject: Subject, project: Option<ProjectId>) -> bool {
+        // A new project with this id would own the deleted project's backups, without being bound by its
+        // rules.
+        if let Subject::Project(id) = subject
+            && self.backups.of_project(id).next().is_some()
+        {
+            return true;
+        }
+        if !is_retired_with(subject, project.is_some()) {
+            return false;
+        }
+
         let retired = &self.tenancy.retired_ids;
-        let is_retired = match subject {
-            _ if matches!(command, Command::CreateProject(CreateProject { id: CITY_KEY, .. })) => true,
-            // A new project with this id would own the deleted project's backups, without being bound by its
-            // rules.
-            Subject::Project(id) if self.backups.of_project(id).next().is_some() => true,
-            _ if !is_retired_with(subject, project.is_some()) => false,
+        match subject {
             // Check the id against all kinds, because applications and load balancers share one log
             // directory, keyed by id.
             Subject::Resource(ResourceKey { id, .. }) => Kind::ALL
                 .iter()
                 .any(|kind| retired.contains_key(&Subject::Resource(ResourceKey { kind: *kind, id }))),
             _ => retired.contains_key(&subject),
-        };
-
-        if is_retired
-            && self.name_of(subject).is_none()
-            && !fence.is_some_and(|fence| self.repeats_import(fence, subject))
-        {
-            Err(Rejection::IdTaken { subject })
-        } else {
-            Ok(())
         }
     }
 
     /// Whether a project import is recreating an object that was deleted when an earlier import into that project
     /// failed, and whose data no server still has. The id must be reused, because a guest finds its disks by their ids.
     fn repeats_import(&self, fence: OperationFence, subject: Subject) -> bool {
-        let Some(own) = self
-            .operations
-            .get(fence.operation)
-            .filter(|operation| operation.work.undo() == Undo::AllAndFreeIds)
-        else {
+        let Some(import) = self.operations.get(fence.operation) else { return false };
+        if import.work.undo() != Undo::AllAndFreeIds {
             return false;
-        };
+        }
 
-        self.operations.all().any(|operation| {
-            operation.work.project() == own.work.project() && operation.undone.contains(&subject)
-        }) && self.evictions.keys().all(|(_, unit)| unit.subject() != subject)
+        let was_undone = self.operations.all().any(|operation| {
+            operation.work.project() == import.work.project() && operation.undone.contains(&subject)
+        });
+        was_undone && self.evictions.keys().all(|(_, unit)| unit.subject() != subject)
     }
 
     /// Records the objects that these events have deleted.
@@ -101,10 +108,11 @@ impl State {
 
         let retired = &mut self.tenancy.retired_ids;
         if retired.len() > RETIRED_IDS_MAX {
+            // Forget the older half.
             let mut indices: Vec<u64> = retired.values().copied().collect();
-            let (_, &mut oldest_kept, _) = indices.select_nth_unstable(RETIRED_IDS_MAX / 2);
+            let (_, &mut newest_forgotten, _) = indices.select_nth_unstable(RETIRED_IDS_MAX / 2);
             *retired =
-                retired.iter().filter(|(_, at)| **at > oldest_kept).map(|(id, at)| (*id, *at)).collect();
+                retired.iter().filter(|(_, at)| **at > newest_forgotten).map(|(id, at)| (*id, *at)).collect();
         }
     }
 }

@@ -77,15 +77,17 @@ impl Iterator for Frames<'_> {
         frame.append(&mut self.left_over);
 
         for row in self.rows.by_ref() {
-            let before = frame.len();
+            let row_start = frame.len();
             append_entry(&mut frame, &row);
             self.count += 1;
-            if before > HEADER_BYTES && frame.len() > HEADER_BYTES + FRAME_BYTES {
-                self.left_over = frame.split_off(before);
+            let is_first_row = row_start == HEADER_BYTES;
+            if !is_first_row && frame.len() > HEADER_BYTES + FRAME_BYTES {
+                self.left_over = frame.split_off(row_start);
                 break;
             }
         }
 
+        // No row is left, so this is the last frame.
         if frame.len() == HEADER_BYTES {
             let digest = Digest(self.hash.finalize_reset().into());
             self.digest = Some(digest);
@@ -141,9 +143,9 @@ impl Part {
 
         let mut rows = Vec::new();
         while !payload.is_empty() {
-            let row;
-            (row, payload) = split_entry(payload)?;
+            let (row, later_rows) = split_entry(payload)?;
             rows.push(scp_codec::from_payload(row)?);
+            payload = later_rows;
         }
 
         let header = *frame.first_chunk().expect("a frame that was read begins with its header");
@@ -164,7 +166,9 @@ impl Restore {
     /// Adds the next frame. After an error, the entire snapshot must be discarded.
     pub fn push(&mut self, part: Part) -> Result<(), SnapshotError> {
         let level = part.level;
-        part.rows.into_iter().try_for_each(|row| self.take(row))?;
+        for row in part.rows {
+            self.add_row(row)?;
+        }
 
         // The level is in the first frame, with the header.
         if level != self.state.level {
@@ -186,15 +190,16 @@ impl Restore {
         Ok(state)
     }
 
-    fn take(&mut self, row: Row) -> Result<(), SnapshotError> {
-        let first = self.count == 0;
-        if self.ended || first != matches!(row, Row::Head(_)) {
+    fn add_row(&mut self, row: Row) -> Result<(), SnapshotError> {
+        let is_first = self.count == 0;
+        let is_head = matches!(row, Row::Head(_));
+        if self.ended || is_first != is_head {
             return Err(inconsistent("its rows are out of order"));
         }
 
         if let Row::End { rows, digest } = row {
-            let found = Digest(self.hash.finalize_reset().into());
-            if rows != self.count || digest != found {
+            let computed = Digest(self.hash.finalize_reset().into());
+            if rows != self.count || digest != computed {
                 return Err(inconsistent("a frame is missing or out of order"));
             }
             self.ended = true;
@@ -202,8 +207,8 @@ impl Restore {
         }
 
         self.count += 1;
-        let new = insert(&mut self.state, row)?;
-        if new { Ok(()) } else { Err(inconsistent("a record is there twice")) }
+        let is_new = insert(&mut self.state, row)?;
+        if is_new { Ok(()) } else { Err(inconsistent("a record is there twice")) }
     }
 }
 
@@ -348,9 +353,9 @@ impl State {
         let mut restore = Restore::default();
         while !bytes.is_empty() {
             let (_, _, rest) = scp_codec::unframe(bytes, SNAPSHOT_FRAME_BYTES_MAX)?;
-            let frame;
-            (frame, bytes) = bytes.split_at(bytes.len() - rest.len());
+            let frame = &bytes[..bytes.len() - rest.len()];
             restore.push(Part::read(frame.to_vec())?)?;
+            bytes = rest;
         }
         restore.finish()
     }

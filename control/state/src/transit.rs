@@ -58,11 +58,12 @@ impl State {
         let volumes = self.volumes_to_save(project, schedule);
         let parts: Vec<Part> =
             volumes.flat_map(|(resource, _)| self.parts_of(Holding::VolumeBackup(resource.id))).collect();
-        if parts.is_empty() {
-            project.map(|project| Part { project, class: None }).into_iter().collect()
-        } else {
-            parts
+        if parts.is_empty()
+            && let Some(project) = project
+        {
+            return vec![Part { project, class: None }];
         }
+        parts
     }
 
     /// The most sensitive data class among `parts`.
@@ -121,11 +122,12 @@ impl State {
 
         let forbidden =
             self.forbids_parts(&[Part { project, class: Some(class) }], self.location(node), self.time);
-        forbidden.map_or(Ok(()), |forbidden| {
-            let what = format!("{class} data");
-            let country = node.profile.country;
-            let node = node.profile.name.clone();
-            Err(Rejection::DataForbidden { what, node, country, forbidden })
+        let Some(forbidden) = forbidden else { return Ok(()) };
+        Err(Rejection::DataForbidden {
+            what: format!("{class} data"),
+            node: node.profile.name.clone(),
+            country: node.profile.country,
+            forbidden,
         })
     }
 

@@ -165,12 +165,13 @@ pub fn accept(
         }
     };
 
-    let question = |word: &String| {
+    let parse_question = |word: &String| {
         Question::from_word(word).ok_or_else(|| {
             TreatyError::Unreadable(format!("{word:?} is no question that this release knows"))
         })
     };
-    let questions: Result<BTreeSet<Question>, _> = document.terms.questions.iter().map(question).collect();
+    let questions: Result<BTreeSet<Question>, _> =
+        document.terms.questions.iter().map(parse_question).collect();
 
     let treaty = Treaty {
         city: other.id,
@@ -198,25 +199,22 @@ pub fn offered_at(document: &str) -> Option<String> {
 }
 
 fn read(given: &str) -> Result<Document, TreatyError> {
-    let unreadable = |why: String| TreatyError::Unreadable(why);
-
     // Mail programs add spaces and empty lines at the end.
     let given: Vec<&str> = given.trim().lines().map(str::trim_end).collect();
-    let document: Document =
-        toml::from_str(&given.join("\n")).map_err(|error| unreadable(error.message().to_owned()))?;
-    let meant = write(&document);
-    let meant: Vec<&str> = meant.trim().lines().collect();
-    let lines = given.len().max(meant.len());
-    match (0..lines).find(|at| given.get(*at) != meant.get(*at)) {
-        None => Ok(document),
-        Some(at) => Err(TreatyError::Changed {
-            line: at + 1,
-            was: match meant.get(at) {
-                Some(line) => format!("{line:?}"),
-                None => "nothing".into(),
-            },
-        }),
-    }
+    let document: Document = toml::from_str(&given.join("\n"))
+        .map_err(|error| TreatyError::Unreadable(error.message().to_owned()))?;
+
+    let rendered = write(&document);
+    let rendered: Vec<&str> = rendered.trim().lines().collect();
+    let line_count = given.len().max(rendered.len());
+    let first_difference = (0..line_count).find(|at| given.get(*at) != rendered.get(*at));
+    let Some(at) = first_difference else { return Ok(document) };
+
+    let was = match rendered.get(at) {
+        Some(line) => format!("{line:?}"),
+        None => "nothing".into(),
+    };
+    Err(TreatyError::Changed { line: at + 1, was })
 }
 
 fn write(document: &Document) -> String {
@@ -239,7 +237,7 @@ fn write(document: &Document) -> String {
         );
     }
 
-    let words = [
+    let entries = [
         ("Who is invited.", "with", Value::from(terms.with.as_str()).to_string()),
         (&questions, "questions", list(terms.questions.clone())),
         (
@@ -252,7 +250,7 @@ fn write(document: &Document) -> String {
     ];
 
     text.push_str("\n[terms]\n");
-    for (about, name, value) in words {
+    for (about, name, value) in entries {
         write!(text, "# {about}\n{name} = {value}\n").expect("a text takes all that is written");
     }
     write_party(&mut text, "offered", offered);

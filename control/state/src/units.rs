@@ -9,6 +9,11 @@ use scp_model::{
 
 use crate::State;
 
+/// The lowest key of a node in a table that is ordered by node and unit. VMs sort before all other units.
+fn first_key_of(node: NodeId) -> (NodeId, Unit) {
+    (node, Unit::Vm(VmId::from_u128(0)))
+}
+
 impl State {
     /// The epoch of a unit's placement on a node; `None` if it is not placed there.
     pub fn grant(&self, unit: Unit, node: NodeId) -> Option<Epoch> {
@@ -40,8 +45,7 @@ impl State {
 
     /// The units placed on a node, VMs first.
     pub fn units_on(&self, node: NodeId) -> impl Iterator<Item = Unit> + '_ {
-        let least = (node, Unit::Vm(VmId::from_u128(0)));
-        let units = self.derived.seats.range(least..).take_while(move |(at, _)| *at == node);
+        let units = self.derived.seats.range(first_key_of(node)..).take_while(move |(at, _)| *at == node);
         units.map(|(_, unit)| *unit)
     }
 
@@ -95,16 +99,16 @@ impl State {
 
     /// The evictions that a node must execute before anything else.
     pub fn evictions_on(&self, node: NodeId) -> impl Iterator<Item = &Eviction> {
-        let least = (node, Unit::Vm(VmId::from_u128(0)));
-        let evictions = self.evictions.range(least..).take_while(move |((at, _), _)| *at == node);
+        let evictions =
+            self.evictions.range(first_key_of(node)..).take_while(move |((at, _), _)| *at == node);
         evictions.map(|(_, eviction)| eviction)
     }
 
     /// A unit's evictions, one for each node that may still hold it.
     pub fn evictions_of(&self, unit: impl Into<Unit>) -> impl Iterator<Item = &Eviction> {
         let unit = unit.into();
-        let whole = (unit, NodeId(0))..=(unit, NodeId(u64::MAX));
-        let nodes = self.derived.evictions_of.range(whole);
+        let on_any_node = (unit, NodeId(0))..=(unit, NodeId(u64::MAX));
+        let nodes = self.derived.evictions_of.range(on_any_node);
         nodes.filter_map(|(unit, node)| self.evictions.get(&(*node, *unit)))
     }
 

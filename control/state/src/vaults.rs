@@ -53,16 +53,17 @@ impl State {
 
     /// The treaty with a city, if it allows backups now; otherwise the reason.
     pub fn vault_treaty(&self, city: &Name, now: Timestamp) -> Result<(&Resource, &Treaty), String> {
-        match self.each::<Treaty>().find(|(resource, _)| resource.name == *city) {
-            None => Err(format!("there is no treaty with {city}")),
-            Some((_, treaty)) if !treaty.questions.contains(&Question::Backups) => {
-                Err(texts::treaty_with_does_not_allow(&city).into())
-            }
-            Some((_, treaty)) if !treaty.is_in_force(now) => {
-                Err(texts::treaty_with_suspended_or_has(&city).into())
-            }
-            Some(found) => Ok(found),
+        let Some((resource, treaty)) = self.each::<Treaty>().find(|(resource, _)| resource.name == *city)
+        else {
+            return Err(format!("there is no treaty with {city}"));
+        };
+        if !treaty.questions.contains(&Question::Backups) {
+            return Err(texts::treaty_with_does_not_allow(&city).into());
         }
+        if !treaty.is_in_force(now) {
+            return Err(texts::treaty_with_suspended_or_has(&city).into());
+        }
+        Ok((resource, treaty))
     }
 
     /// Why a volume, a database or a project's settings may not go to a vault now; `None` if they may.
@@ -87,9 +88,9 @@ impl State {
         parts.push(Part { project, class: None });
 
         let own = self.vault_class(project);
-        let highest = self.class_of_parts(&parts).unwrap_or_default();
-        if own.max(highest) > treaty.data {
-            return Some(format!("it has {} data, and the treaty covers {}", own.max(highest), treaty.data));
+        let highest = own.max(self.class_of_parts(&parts).unwrap_or_default());
+        if highest > treaty.data {
+            return Some(format!("it has {} data, and the treaty covers {}", highest, treaty.data));
         }
         if !vault.settings.classes.contains(&own) {
             return Some(format!("it has {own} data, which is not among the vault's classes"));
@@ -131,12 +132,15 @@ impl State {
     /// them now has a backup of its own.
     pub fn has_outlived_fetched(&self, files: ResourceId) -> bool {
         self.each::<Database>().any(|(resource, database)| {
-            database.from.as_ref().is_some_and(|from| from.of == files && files == fetched_id(resource.id))
-                && self
-                    .storage
-                    .databases
-                    .get(&resource.id)
-                    .is_some_and(|database| database.backup.full_at.0 > 0)
+            let started_from_files = database
+                .from
+                .as_ref()
+                .is_some_and(|from| from.of == files && files == fetched_id(resource.id));
+            if !started_from_files {
+                return false;
+            }
+            let status = self.storage.databases.get(&resource.id);
+            status.is_some_and(|status| status.backup.full_at.0 > 0)
         })
     }
 }

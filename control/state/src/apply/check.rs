@@ -26,20 +26,24 @@ pub(super) fn stale(why: impl Into<String>) -> Rejection {
 
 /// Checks that a field is not empty and at most `limit` bytes long.
 pub(super) fn bytes_within(field: &str, length: usize, limit: usize) -> Verdict {
-    match length {
-        0 => Err(invalid(field, texts::needed_term())),
-        length if length > limit => Err(invalid(field, format!("has {length} bytes, at most {limit} fit"))),
-        _ => Ok(()),
+    if length == 0 {
+        return Err(invalid(field, texts::needed_term()));
     }
+    if length > limit {
+        return Err(invalid(field, format!("has {length} bytes, at most {limit} fit")));
+    }
+    Ok(())
 }
 
 /// Like [`bytes_within`], but the rejection has a coded message. For commands of format level 4 and later.
 pub(super) fn coded_bytes_within(field: &str, length: usize, limit: usize) -> Verdict {
-    match length {
-        0 => Err(message::required().invalid(field)),
-        length if length > limit => Err(message::too_long(length, limit).invalid(field)),
-        _ => Ok(()),
+    if length == 0 {
+        return Err(message::required().invalid(field));
     }
+    if length > limit {
+        return Err(message::too_long(length, limit).invalid(field));
+    }
+    Ok(())
 }
 
 /// Checks that `text` is one printable line of at most `limit` bytes.
@@ -72,11 +76,12 @@ pub(super) fn resources_within_bounds(resources: Resources) -> Verdict {
         ("disk_mib", resources.disk_mib, RESOURCES_MIN.disk_mib, RESOURCES_MAX.disk_mib),
     ];
 
-    let outside = parts.into_iter().find(|(_, has, min, max)| !(min..=max).contains(&has));
-    match outside {
-        Some((field, has, min, max)) => Err(invalid(field, format!("{has} is not within {min} to {max}"))),
-        None => Ok(()),
+    for (field, has, min, max) in parts {
+        if !(min..=max).contains(&has) {
+            return Err(invalid(field, format!("{has} is not within {min} to {max}")));
+        }
     }
+    Ok(())
 }
 
 /// One row of a project's quota.
@@ -127,8 +132,11 @@ impl State {
         kind: &str,
     ) -> Verdict {
         let key = (scope, name.clone());
-        let Some(owner) = self.derived.names.insert(key.clone(), subject) else { return Ok(()) };
-        self.derived.names.insert(key, owner);
+        let former_owner = self.derived.names.insert(key.clone(), subject);
+        let Some(former_owner) = former_owner else { return Ok(()) };
+
+        // The name was taken, so give it back.
+        self.derived.names.insert(key, former_owner);
         Err(Rejection::NameTaken { kind: kind.into(), name: name.to_string() })
     }
 

@@ -12,7 +12,7 @@ use scp_model::{
     fact::{REPORTS_MAX, ReportBatch},
     image::{Image, ReplicaStatus},
     node::Orphan,
-    unit::sandbox::{Power, RestartPolicy},
+    unit::sandbox::{Placement, Power, RestartPolicy},
     vm::{Vm, VmPhase, VmStatus},
 };
 
@@ -48,16 +48,18 @@ impl Effect for ReportBatch {
             let seed = std::hash::RandomState::new();
             reports
                 .sort_by_cached_key(|report| std::hash::BuildHasher::hash_one(&seed, format!("{report:?}")));
-            reports.into_iter().for_each(|report| take(change, self.node, report));
+            reports.into_iter().for_each(|report| apply_report(change, self.node, report));
             return Ok(());
         }
 
-        self.reports.iter().for_each(|report| take(change, self.node, report));
+        for report in &self.reports {
+            apply_report(change, self.node, report);
+        }
         Ok(())
     }
 }
 
-fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
+fn apply_report(change: &mut Change<'_>, node: NodeId, report: &Report) {
     match report {
         Report::Vm { vm, epoch, observed_generation, phase, message, failures } => {
             let seen = VmStatus {
@@ -119,15 +121,15 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
         Report::Snapshot { volume, id, report } => change.snapshot_seen(node, *volume, *id, report),
         Report::Root { root, outcome } => change.root_seen(node, root, outcome),
         Report::Tunnels(seen) => change.tunnels_seen(node, seen),
-        Report::Uplinks(found) => change.state.record_uplinks(node, found),
-        Report::Disks(found) => disks_seen(change, node, found),
+        Report::Uplinks(uplinks) => change.state.record_uplinks(node, uplinks),
+        Report::Disks(disks) => disks_seen(change, node, disks),
         Report::Codes(codes) => {
             let known = change.state.nodes.get_mut(&node).expect("the batch's node is known");
             known.codes = codes.within(CODES_BYTES_MAX);
         }
-        Report::Interfaces(found) => {
+        Report::Interfaces(interfaces) => {
             let known = change.state.nodes.get_mut(&node).expect("the batch's node is known");
-            known.interfaces = found.iter().take(INTERFACES_MAX).copied().collect();
+            known.interfaces = interfaces.iter().take(INTERFACES_MAX).copied().collect();
         }
     }
 }
@@ -144,17 +146,16 @@ impl Instance {
     /// Returns the VM if the report is about its current placement.
     fn granted<'a>(self, change: &'a Change<'_>) -> Option<&'a Vm> {
         let vm = change.state.compute.vms.get(&self.vm)?;
-        let own = |placement: &scp_model::unit::sandbox::Placement| {
+        let is_reported = |placement: &Placement| {
             (placement.node == self.node && placement.epoch == self.epoch)
                 || scp_mutant::on("report-of-old-epoch")
         };
-        vm.placement.as_ref().is_some_and(own).then_some(vm)
+        vm.placement.as_ref().is_some_and(is_reported).then_some(vm)
     }
 }
 
 fn vm_seen(change: &mut Change<'_>, instance: Instance, seen: VmStatus) {
-    let seen_phase = seen.phase;
-    match seen_phase {
+    match seen.phase {
         // A node's report cannot put a VM into these two phases: a pending VM has no node, and a VM that is
         // being deleted has only an eviction there.
         VmPhase::Pending => {}
@@ -175,9 +176,9 @@ fn vm_seen(change: &mut Change<'_>, instance: Instance, seen: VmStatus) {
 /// Records why a node could not yet remove a VM that is being deleted.
 fn deletion_delayed(change: &mut Change<'_>, instance: Instance, seen: VmStatus) {
     let Some(eviction) = change.state.evictions.get(&(instance.node, Unit::Vm(instance.vm))) else { return };
-    let current = eviction.epoch == instance.epoch;
+    let is_current = eviction.epoch == instance.epoch;
     let Some(vm) = change.state.compute.vms.get_mut(&instance.vm) else { return };
-    if current && vm.is_deleting() {
+    if is_current && vm.is_deleting() {
         vm.status.message = seen.message;
         vm.status.failures = seen.failures;
     }
@@ -209,12 +210,11 @@ fn unit_gone(change: &mut Change<'_>, node: NodeId, unit: Unit, epoch: Epoch) {
 /// Handles a guest that powered itself off. Unless its policy restarts it, stopped becomes the desired state.
 fn vm_shutdown(change: &mut Change<'_>, instance: Instance) {
     let Some(vm) = instance.granted(change) else { return };
-    let respected = match vm.spec.restart {
-        RestartPolicy::Always => false,
-        RestartPolicy::OnFailure | RestartPolicy::Never => true,
+    let is_restarted = match vm.spec.restart {
+        RestartPolicy::Always => true,
+        RestartPolicy::OnFailure | RestartPolicy::Never => false,
     };
-
-    if !respected || vm.spec.power == Power::Stopped {
+    if is_restarted || vm.spec.power == Power::Stopped {
         return;
     }
 
@@ -263,10 +263,13 @@ fn image_gone(change: &mut Change<'_>, node: NodeId, image: ImageId) {
         return;
     }
 
-    let project = if status.is_some() { known.map(Image::owner) } else { None };
+    let has_replica = status.is_some();
+    let project = known.and_then(Image::owner);
     change.state.end_holding(Holding::Image(image), node);
+    if !has_replica {
+        return;
+    }
 
-    let Some(project) = project else { return };
     image_mut(change, image).replicas.remove(&node);
     derived::settle_copy(change.state, image, node);
     change.event(Subject::Image(image), project, EventKind::ImageReplicaGone { node });

@@ -14,16 +14,13 @@ use crate::State;
 
 impl State {
     pub(super) fn account_needs(&self, actor: Actor, command: &Command) -> Vec<ApprovalNeed> {
-        let takeover = |id: UserId, what: &str| match self.tenancy.users.get(&id) {
+        let takeover = |id: UserId, what: &str| {
+            let Some(user) = self.tenancy.users.get(&id) else { return Vec::new() };
             // Users need no approval to change their own account, unless they use an API token: somebody else
             // may have created the token.
-            Some(user)
-                if actor.without_address() != Actor::User(id, None)
-                    || matches!(actor, Actor::Program { .. }) =>
-            {
-                self.takeover_needs(user, what)
-            }
-            Some(_) | None => Vec::new(),
+            let is_own_account = actor.without_address() == Actor::User(id, None);
+            let uses_api_token = matches!(actor, Actor::Program { .. });
+            if is_own_account && !uses_api_token { Vec::new() } else { self.takeover_needs(user, what) }
         };
 
         match command {
@@ -90,8 +87,9 @@ impl State {
 
         let was_admin = user.city_roles.contains(&CityRole::Admin);
         let is_admin = update.city_roles.as_ref().map_or(was_admin, |roles| roles.contains(&CityRole::Admin));
-        let gains = is_admin && (!was_admin || !user.enabled && update.enabled == Some(true));
-        let admin = if gains {
+        let is_enabled_again = !user.enabled && update.enabled == Some(true);
+        let becomes_admin = is_admin && (!was_admin || is_enabled_again);
+        let admin = if becomes_admin {
             self.need(None, Guarded::Grant, subject, format!("make {title} an administrator"))
         } else {
             None
@@ -129,26 +127,22 @@ impl State {
 
     /// The approvals needed to take over an account: one for each two-person rule under which the account has privileges.
     fn takeover_needs(&self, user: &User, what: &str) -> Vec<ApprovalNeed> {
-        let named = self
-            .tenancy
-            .approvers
-            .iter()
-            .filter(|(_, approvers)| approvers.contains(&user.id))
-            .map(|(rule, _)| *rule);
-
-        let granted = user
-            .grants
-            .keys()
-            .filter_map(|project| self.two_person_rule(Some(*project)))
-            .map(|(rule, _)| rule);
-        let requests = self
-            .tenancy
-            .approvals
-            .values()
-            .filter(|approval| approval.requester == Some(user.id) && self.time < approval.expires_at);
-
-        let mut rules: BTreeSet<_> =
-            named.chain(granted).chain(requests.map(|approval| approval.need.rule)).collect();
+        let mut rules = BTreeSet::new();
+        for (rule, approvers) in &self.tenancy.approvers {
+            if approvers.contains(&user.id) {
+                rules.insert(*rule);
+            }
+        }
+        for project in user.grants.keys() {
+            if let Some((rule, _)) = self.two_person_rule(Some(*project)) {
+                rules.insert(rule);
+            }
+        }
+        for approval in self.tenancy.approvals.values() {
+            if approval.requester == Some(user.id) && self.time < approval.expires_at {
+                rules.insert(approval.need.rule);
+            }
+        }
         if user.city_roles.contains(&CityRole::Admin) {
             // The city's rule is the one without a project.
             rules.insert(None);

@@ -40,12 +40,11 @@ pub(super) fn port(state: &State, draft: &Draft<'_>, asked: Port) -> Result<Port
     }
 
     if let Some(id) = asked.vm {
-        let vm = state
-            .compute
-            .vms
-            .get(&id)
-            .filter(|vm| Some(vm.spec.project) == draft.project && !vm.is_deleting());
-        vm.ok_or(Rejection::NotFound { subject: Subject::Vm(id) })?;
+        let vm = state.compute.vms.get(&id);
+        let is_usable = vm.is_some_and(|vm| Some(vm.spec.project) == draft.project && !vm.is_deleting());
+        if !is_usable {
+            return Err(Rejection::NotFound { subject: Subject::Vm(id) });
+        }
 
         let others = state.ports_of(id).filter(|(port, _)| port.id != draft.id).count();
         if others >= PORTS_OF_VM_MAX {
@@ -56,12 +55,12 @@ pub(super) fn port(state: &State, draft: &Draft<'_>, asked: Port) -> Result<Port
         }
     }
 
-    let own = before.map(|before| &before.addresses).cloned().unwrap_or_default();
-    let addresses = addresses::of_port(state, &asked, &own)?;
+    let former_addresses = before.map(|before| &before.addresses).cloned().unwrap_or_default();
+    let addresses = addresses::of_port(state, &asked, &former_addresses)?;
 
-    let mac = match (before.and_then(|before| before.mac), asked.mac) {
-        (Some(own), _) => own,
-        (None, asked_mac) => mac(state, asked.network, draft.id, asked_mac)?,
+    let mac = match before.and_then(|before| before.mac) {
+        Some(former) => former,
+        None => choose_mac(state, asked.network, draft.id, asked.mac)?,
     };
     let mut port = Port { addresses, mac: Some(mac), ..asked };
     port.options.allocate_from.clear();
@@ -95,7 +94,12 @@ fn check_options(state: &State, draft: &Draft<'_>, port: &Port) -> Result<(), Re
 }
 
 /// The requested MAC address, or else one derived from the port's id.
-fn mac(state: &State, network: ResourceId, port: ResourceId, asked: Option<Mac>) -> Result<Mac, Rejection> {
+fn choose_mac(
+    state: &State,
+    network: ResourceId,
+    port: ResourceId,
+    asked: Option<Mac>,
+) -> Result<Mac, Rejection> {
     let is_free = |mac: &Mac| {
         !state.derived.resources.macs.contains_key(&(network, *mac))
             && !bridged::has_mac(state, network, *mac)
@@ -109,21 +113,21 @@ fn mac(state: &State, network: ResourceId, port: ResourceId, asked: Option<Mac>)
         if asked == GATEWAY_MAC && state.level >= Level::THIRD {
             return Err(invalid("mac", "is the router's"));
         }
-
-        return if is_free(&asked) {
-            Ok(asked)
-        } else {
-            Err(invalid("mac", "another port of the network has it"))
-        };
+        if !is_free(&asked) {
+            return Err(invalid("mac", "another port of the network has it"));
+        }
+        return Ok(asked);
     }
 
-    let made = (0u32..).map(|attempt| {
-        let hash = Sha256::new().chain_update(b"port").chain_update(port.0.as_bytes());
-        let hash: [u8; 32] = hash.chain_update(attempt.to_be_bytes()).finalize().into();
-        let mut mac: Mac = *hash.first_chunk().expect("SHA-256 has 32 bytes");
-        // Make the address locally administered and unicast.
-        mac[0] = (mac[0] & 0xfc) | 0x02;
-        mac
-    });
-    Ok(made.into_iter().find(is_free).expect("there are more hardware addresses than ports"))
+    let mut candidates = (0u32..).map(|attempt| derive_mac(port, attempt));
+    Ok(candidates.find(is_free).expect("there are more hardware addresses than ports"))
+}
+
+fn derive_mac(port: ResourceId, attempt: u32) -> Mac {
+    let hash = Sha256::new().chain_update(b"port").chain_update(port.0.as_bytes());
+    let hash: [u8; 32] = hash.chain_update(attempt.to_be_bytes()).finalize().into();
+    let mut mac: Mac = *hash.first_chunk().expect("SHA-256 has 32 bytes");
+    // Make the address locally administered and unicast.
+    mac[0] = (mac[0] & 0xfc) | 0x02;
+    mac
 }

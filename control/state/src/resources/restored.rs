@@ -25,8 +25,8 @@ use crate::State;
 
 /// Whether a project still has this resource. Ids are made by clients, so another project may have taken the id.
 pub(crate) fn has(state: &State, project: ProjectId, kind: Kind, id: ResourceId) -> bool {
-    let found = state.resources.get(&ResourceKey { kind, id });
-    found.is_some_and(|resource| resource.project == Some(project) && !resource.is_trashed())
+    let resource = state.resources.get(&ResourceKey { kind, id });
+    resource.is_some_and(|resource| resource.project == Some(project) && !resource.is_trashed())
 }
 
 /// Clears a trash entry's references to networks and security groups that are gone.
@@ -36,7 +36,9 @@ pub(crate) fn forget_lost_networks(state: &State, project: ProjectId, spec: &mut
         Spec::Volume(Volume { share: Some(share), .. }) => &mut share.network,
         Spec::App(app) => {
             let exists = |group: &ResourceId| has(state, project, Kind::SecurityGroup, *group);
-            app.groups.iter_mut().for_each(|groups| groups.retain(exists));
+            if let Some(groups) = &mut app.groups {
+                groups.retain(exists);
+            }
             &mut app.network
         }
         _ => return,
@@ -54,16 +56,18 @@ pub(crate) fn entry(
     let takes = state.without_shared_vcpus(takes_of(&spec), super::index::members_of(&spec));
     quota_suffices(state, Some(project), takes)?;
 
-    let database = match spec {
-        Spec::Database(database) => database,
-        Spec::App(app) => return super::app::restored(state, key, project, app).map(Spec::App),
+    match spec {
+        Spec::Database(database) => readdress_database(state, database).map(Spec::Database),
+        Spec::App(app) => super::app::restored(state, key, project, app).map(Spec::App),
         Spec::Volume(volume) => {
             let share = volume.share.map(|share| super::volume::share_address(state, share)).transpose()?;
-            return Ok(Spec::Volume(Volume { share, ..volume }));
+            Ok(Spec::Volume(Volume { share, ..volume }))
         }
-        spec => return Ok(spec),
-    };
+        spec => Ok(spec),
+    }
+}
 
+fn readdress_database(state: &State, database: Database) -> Result<Database, Rejection> {
     let addresses = match database.network {
         Some(network) => one_of_each_family(state, network, &database.addresses)?,
         None => BTreeSet::new(),
@@ -73,7 +77,7 @@ pub(crate) fn entry(
         let (external, address) = floating_address(state, outside.external?, outside.address)?;
         Some(Outside { external: Some(external), address: Some(address), ..outside })
     });
-    Ok(Spec::Database(Database { addresses, outside, ..database }))
+    Ok(Database { addresses, outside, ..database })
 }
 
 /// Prepares a resource from a backup, dropping references to objects that no longer exist.
@@ -95,7 +99,8 @@ pub(crate) fn from_backup(
         _ => {}
     }
 
-    entry(state, key, project, part(state, project, spec.clone()).unwrap_or(spec))
+    let spec = part(state, project, spec.clone()).unwrap_or(spec);
+    entry(state, key, project, spec)
 }
 
 /// Copies the database addresses or the subdomain that [`from_backup`] has chosen into the newly created

@@ -49,12 +49,12 @@ pub fn all_rules(id: ResourceId, group: &SecurityGroup) -> Vec<(ResourceId, Grou
         rules.extend(GroupRule::per_family(RuleDirection::Ingress, *rule));
     }
 
-    let mut all = group.rules_by_id.clone();
+    let mut by_id = group.rules_by_id.clone();
     for rule in rules {
-        all.entry(rule_id(id, &rule)).or_insert(rule);
+        by_id.entry(rule_id(id, &rule)).or_insert(rule);
     }
 
-    all.into_iter().collect()
+    by_id.into_iter().collect()
 }
 
 /// The group without the rules that `is_removed` selects. All other rules keep their ids.
@@ -66,19 +66,19 @@ pub fn without_rules(
     let stays = |rule: &GroupRule| !is_removed(rule_id(id, rule), rule);
     let is_intact = |rule: Rule| GroupRule::per_family(RuleDirection::Ingress, rule).iter().all(stays);
     let members = Rule { protocol: Protocol::Any, from: Source::Group(id) };
-    let mut left = SecurityGroup {
+    let mut remaining = SecurityGroup {
         rules: group.rules.iter().copied().filter(|rule| is_intact(*rule)).collect(),
         admits_members: group.admits_members && is_intact(members),
         restricts_egress: group.restricts_egress || !open_egress().iter().all(stays),
         rules_by_id: Default::default(),
     };
 
-    let implied = all_rules(id, &left);
+    let implied = all_rules(id, &remaining);
     let is_stored = |(rule_id, rule): &(ResourceId, GroupRule)| {
         !is_removed(*rule_id, rule) && !implied.iter().any(|(implied, _)| implied == rule_id)
     };
-    left.rules_by_id = all_rules(id, group).into_iter().filter(is_stored).collect();
-    left
+    remaining.rules_by_id = all_rules(id, group).into_iter().filter(is_stored).collect();
+    remaining
 }
 
 pub(super) fn security_group(asked: SecurityGroup) -> Result<SecurityGroup, Rejection> {

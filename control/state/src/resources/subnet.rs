@@ -26,7 +26,7 @@ const POOLS_MAX: usize = 32;
 
 /// Ranges that no tenant's network may have: the platform uses them, or every system gives them a special
 /// meaning.
-fn taken() -> [(IpRange, &'static str); 7] {
+fn reserved_ranges() -> [(IpRange, &'static str); 7] {
     let range =
         |first: IpAddr, prefix| IpRange::new(first, prefix).expect("it has no bits behind its prefix");
     let v4 = |a, b, c, d, prefix| range(Ipv4Addr::new(a, b, c, d).into(), prefix);
@@ -51,8 +51,8 @@ pub(super) fn subnet(state: &State, draft: &Draft<'_>, asked: Subnet) -> Result<
             // The platform needs an address even in a subnet without a gateway. There it takes the last one,
             // because users of such subnets often give the first one to a VM.
             let usual = if asked.options.has_no_gateway { hosts.last } else { hosts.first };
-            host_in(asked.range, asked.gateway.or(bridged::gateway(state, &asked)).unwrap_or(usual))
-                .map(Some)?
+            let gateway = asked.gateway.or(bridged::gateway(state, &asked)).unwrap_or(usual);
+            Some(host_in(asked.range, gateway)?)
         }
     };
 
@@ -73,7 +73,9 @@ fn changed_gateway(state: &State, before: &Subnet, asked: &Subnet) -> Result<Opt
         return Err(invalid("gateway", format!("cannot change while {user} has an address in the subnet")));
     }
 
-    is_free(state, before, host_in(before.range, gateway)?).map(|()| moved)
+    let gateway = host_in(before.range, gateway)?;
+    is_free(state, before, gateway)?;
+    Ok(Some(gateway))
 }
 
 fn host_in(range: IpRange, gateway: IpAddr) -> Result<IpAddr, Rejection> {
@@ -97,7 +99,7 @@ fn check_range(state: &State, asked: &Subnet) -> Result<(), Rejection> {
         return Err(invalid("range", texts::does_not_fit(&range, &fit)));
     }
 
-    if let Some((_, why)) = taken().into_iter().find(|(taken, _)| taken.overlaps(range)) {
+    if let Some((_, why)) = reserved_ranges().into_iter().find(|(reserved, _)| reserved.overlaps(range)) {
         return Err(invalid("range", format!("{range} {why}")));
     }
 
@@ -171,25 +173,23 @@ fn check_options(subnet: &Subnet) -> Result<(), Rejection> {
 
 /// A port, database or share that has an address in the subnet.
 pub(super) fn user_of(state: &State, subnet: &Subnet) -> Option<String> {
-    let within = |user: &&Resource| {
-        let addresses = match &user.spec {
-            Spec::Port(port) => &port.addresses,
-            Spec::Database(database) => &database.addresses,
-            Spec::Volume(volume) => {
-                let address = volume.share.and_then(|share| share.address);
-                return address.is_some_and(|at| subnet.range.contains(at.into()));
-            }
-            Spec::LoadBalancer(balancer) => {
-                return balancer.private_address().is_some_and(|(_, at)| subnet.range.contains(at.into()));
-            }
-            Spec::IscsiExport(export) => {
-                return export.inner().is_some_and(|(_, at)| subnet.range.contains(at));
-            }
-            _ => return false,
-        };
-        addresses.iter().any(|at| subnet.range.contains(*at))
-    };
-
     let mut users = state.users_of(ResourceKey { kind: Kind::Network, id: subnet.network });
-    users.find(within).map(|user| format!("{} {}", user.spec.kind().word(), user.name))
+    let user = users.find(|user| has_address_in(user, subnet.range))?;
+    Some(format!("{} {}", user.spec.kind().word(), user.name))
+}
+
+fn has_address_in(resource: &Resource, range: IpRange) -> bool {
+    match &resource.spec {
+        Spec::Port(port) => port.addresses.iter().any(|address| range.contains(*address)),
+        Spec::Database(database) => database.addresses.iter().any(|address| range.contains(*address)),
+        Spec::Volume(volume) => {
+            let address = volume.share.and_then(|share| share.address);
+            address.is_some_and(|address| range.contains(address.into()))
+        }
+        Spec::LoadBalancer(balancer) => {
+            balancer.private_address().is_some_and(|(_, address)| range.contains(address.into()))
+        }
+        Spec::IscsiExport(export) => export.inner().is_some_and(|(_, address)| range.contains(address)),
+        _ => false,
+    }
 }

@@ -30,8 +30,9 @@ impl Effect for NoteLogins {
         }
 
         let app = change.state.app(self.app).expect(KNOWN);
-        let active = app.active_releases();
+        let active_releases = app.active_releases();
         let is_observed = app.observed_bindings().next().is_some();
+
         let mut logins = app.spec.logins.clone();
         logins.merge(&self.seen.installed);
         if !logins.is_within_limit() {
@@ -51,7 +52,7 @@ impl Effect for NoteLogins {
         let now = change.now();
         let status = change.login_status(self.app);
         status.scans.extend(self.scans.clone());
-        status.scans.retain(|release, _| active.contains(release));
+        status.scans.retain(|release, _| active_releases.contains(release));
         if is_observed && !self.seen.attempts.is_empty() {
             status.observed_since.get_or_insert(now);
         }
@@ -76,14 +77,14 @@ impl Change<'_> {
         let at = self.now();
         let status = self.login_status(app);
 
-        for attempt in attempts.iter().map(|attempt| accepted.missing(attempt)) {
-            match status.unknown.values_mut().find(|known| known.attempt == attempt) {
-                Some(known) => known.at = at,
-                None if attempt.is_empty() => {}
-                None => {
-                    status.last_number += 1;
-                    status.unknown.insert(status.last_number, UnknownAttempt { attempt, at });
-                }
+        for attempt in attempts {
+            let attempt = accepted.missing(attempt);
+            let recorded = status.unknown.values_mut().find(|known| known.attempt == attempt);
+            if let Some(recorded) = recorded {
+                recorded.at = at;
+            } else if !attempt.is_empty() {
+                status.last_number += 1;
+                status.unknown.insert(status.last_number, UnknownAttempt { attempt, at });
             }
         }
 

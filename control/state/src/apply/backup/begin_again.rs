@@ -52,17 +52,8 @@ impl State {
     pub fn begin_again(&self, beginning: &NewBeginning) -> Result<Self, Rejection> {
         let NewBeginning { city, node, public_key, profile, now } = beginning;
         let index = self.index + INDICES_SKIPPED;
-        let mut before = self.clone();
-        before.time = self.time.max(*now);
-        self.nodes.keys().for_each(|node| before.leave_server(*node));
-        // The events of this change are dropped; `CityBegunAgain` replaces them.
-        let mut loss = Change::new(&mut before, index, Actor::Local(*node));
-        loss.lose_instances();
-        loss.cancel_operations();
-        before.apps.router_node = None;
-        for (node, holding) in before.residency.holdings.clone().keys() {
-            before.end_holding(*holding, *node);
-        }
+        let before = self.after_loss_of_servers(index, *node, *now);
+
         let mut state = Self {
             index,
             city: Some(city.clone()),
@@ -82,11 +73,10 @@ impl State {
             // The earlier audit entries were on the lost servers, so the log is complete only from here on.
             Arc::make_mut(&mut state.audit).complete_after = Some(index);
         }
+
         state.lose_disks();
         state.inherit_backups(self);
-        let described = state.tenancy.labels.keys().chain(state.tenancy.annotations.keys());
-        let lost: Vec<_> = described.copied().filter(|subject| state.name_of(*subject).is_none()).collect();
-        lost.into_iter().for_each(|subject| state.tenancy.forget(subject));
+        state.forget_lost_subjects();
         let inconsistent = |why: String| Rejection::Invalid { field: "backup".into(), why };
         derived::rebuild(&mut state).map_err(inconsistent)?;
 
@@ -97,15 +87,21 @@ impl State {
         admit::enrol(&mut change, *node, *public_key, &NodeProfile { protocol, ..profile.clone() })?;
         change.state.nodes.get_mut(node).expect("the node was just enrolled").profile.protocol =
             profile.protocol;
+
         // Complete the pending VM deletions: the nodes that they waited for are gone.
         let deleted: Vec<VmId> =
             change.state.compute.vms.values().filter(|vm| vm.is_deleting()).map(|vm| vm.id).collect();
-        deleted.into_iter().for_each(|vm| change.settle_deletion(vm));
+        for vm in deleted {
+            change.settle_deletion(vm);
+        }
         let trash: Vec<ResourceKey> = change.state.trash().map(Resource::key).collect();
-        trash.into_iter().for_each(|key| change.purge(key, PurgeReason::StorageRemoved));
+        for key in trash {
+            change.purge(key, PurgeReason::StorageRemoved);
+        }
         change.lose_snapshots();
         change.advance_erasures();
         change.event(Subject::City, None, EventKind::CityBegunAgain { backup_of: self.time });
+
         let events = change.events;
         // Raise the format level immediately, because no server of an older release has to read the state.
         if let Some(level) = state.level_within_reach(*now) {
@@ -116,32 +112,63 @@ impl State {
         Ok(state)
     }
 
+    /// A copy of the state in which nothing runs or is stored on the old servers.
+    fn after_loss_of_servers(&self, index: u64, new_node: NodeId, now: Timestamp) -> Self {
+        let mut state = self.clone();
+        state.time = self.time.max(now);
+        for node in self.nodes.keys() {
+            state.leave_server(*node);
+        }
+
+        // The events of this change are dropped; `CityBegunAgain` replaces them.
+        let mut loss = Change::new(&mut state, index, Actor::Local(new_node));
+        loss.lose_instances();
+        loss.cancel_operations();
+
+        state.apps.router_node = None;
+        for (node, holding) in state.residency.holdings.clone().keys() {
+            state.end_holding(*holding, *node);
+        }
+        state
+    }
+
+    /// Removes the labels and annotations of the objects that no longer exist.
+    fn forget_lost_subjects(&mut self) {
+        let described = self.tenancy.labels.keys().chain(self.tenancy.annotations.keys());
+        let lost: Vec<_> = described.copied().filter(|subject| self.name_of(*subject).is_none()).collect();
+        for subject in lost {
+            self.tenancy.forget(subject);
+        }
+    }
+
     fn lose_disks(&mut self) {
         let index = self.index;
         let since = self.time;
-        let without = |image: &Image| Image { replicas: Default::default(), ..image.clone() };
-        self.compute.images = self.compute.images.iter().map(|(id, image)| (*id, without(image))).collect();
+        let without_replicas = |image: &Image| Image { replicas: Default::default(), ..image.clone() };
+        self.compute.images =
+            self.compute.images.iter().map(|(id, image)| (*id, without_replicas(image))).collect();
 
         // Volumes that were never written to are lost too: they may have been written after the backup.
-        let lost = |status: &VolumeStatus| VolumeStatus {
+        let lost_volume = |status: &VolumeStatus| VolumeStatus {
             epoch: status.epoch,
             kept_firmware: status.kept_firmware.clone(),
             revision: index,
             contents: Contents::Equal,
             ..VolumeStatus::default()
         };
-        self.storage.volumes = self.storage.volumes.iter().map(|(id, status)| (*id, lost(status))).collect();
+        self.storage.volumes =
+            self.storage.volumes.iter().map(|(id, status)| (*id, lost_volume(status))).collect();
 
-        let lost = |status: &DatabaseStatus| DatabaseStatus {
+        let lost_database = |status: &DatabaseStatus| DatabaseStatus {
             term: status.term,
             since,
             revision: index,
             generation: status.generation.max(1),
             ..DatabaseStatus::default()
         };
-
         self.storage.databases =
-            self.storage.databases.iter().map(|(id, status)| (*id, lost(status))).collect();
+            self.storage.databases.iter().map(|(id, status)| (*id, lost_database(status))).collect();
+
         self.compute.vms = self.compute.vms.iter().map(|(id, vm)| (*id, self.without_disk(vm))).collect();
     }
 

@@ -52,17 +52,16 @@ impl State {
     /// Those objects are not in use, so they must raise no warning.
     pub fn without_restores(&self) -> Self {
         let mut state = self.clone();
-        for operation in self
-            .operations
-            .running
-            .values()
-            .filter(|operation| operation.work.recreates() && !operation.is_published)
-        {
+        let running = self.operations.running.values();
+        let undoable = running.filter(|operation| operation.work.recreates() && !operation.is_published);
+        for operation in undoable {
             let mut change = Change::new(&mut state, self.index, operation.actor);
             change.undo(&mut Operation::clone(operation));
-            let added =
+
+            // Treat the evictions that the undo has caused as fulfilled.
+            let new_eviction =
                 |state: &Self| state.evictions.keys().find(|key| !self.evictions.contains_key(*key)).copied();
-            while let Some((node, unit)) = added(change.state) {
+            while let Some((node, unit)) = new_eviction(change.state) {
                 change.drop_eviction(node, unit);
                 change.settle(unit);
             }
@@ -107,13 +106,19 @@ impl Change<'_> {
     fn without_quota(&mut self, id: ProjectId, create: impl FnOnce(&mut Self) -> Verdict) -> Verdict {
         let mut project = self.state.known_project(id)?.clone();
         let tenancy = &mut self.state.tenancy;
-        let any = u64::MAX;
+        let unlimited = u64::MAX;
         let projects_before = tenancy.projects.clone();
         let quotas_before = tenancy.resource_quotas.clone();
-        project.quota =
-            Quota { vms: any, vcpus: any, memory_mib: any, disk_mib: any, images: any, keypairs: any };
+        project.quota = Quota {
+            vms: unlimited,
+            vcpus: unlimited,
+            memory_mib: unlimited,
+            disk_mib: unlimited,
+            images: unlimited,
+            keypairs: unlimited,
+        };
         tenancy.projects.insert(id, project);
-        tenancy.resource_quotas.extend(Kind::ALL.map(|kind| ((id, kind), any)));
+        tenancy.resource_quotas.extend(Kind::ALL.map(|kind| ((id, kind), unlimited)));
 
         let created = create(self);
         self.state.tenancy.projects = projects_before;
@@ -137,7 +142,9 @@ impl Change<'_> {
             }
             (Command::CreateResource(create), RestoredDetails::Resource { made_for, code }) => {
                 self.recreate_resource(create, *made_for)?;
-                code.iter().for_each(|code| self.make_live(create.id, *code));
+                if let Some(code) = code {
+                    self.make_live(create.id, *code);
+                }
                 Ok(())
             }
             _ => effect(command).apply(self),
@@ -248,7 +255,7 @@ impl Change<'_> {
 
         // A root volume counts against the quota separately, so subtract its size from the VM's resources.
         let root = Resources {
-            disk_mib: control.root.map_or(0, |_| spec.resources.disk_mib),
+            disk_mib: if control.root.is_some() { spec.resources.disk_mib } else { 0 },
             ..Resources::default()
         };
         create::may_exist(self.state, &VmSpec { resources: spec.resources.minus(root), ..spec.clone() })?;
@@ -294,10 +301,8 @@ impl Change<'_> {
                 && let Some(disk) = disk
             {
                 let spec = Spec::Volume(Volume { vm: Some(id), is_root: Some(key) == root, ..disk });
-                self.replace_resource(Resource {
-                    spec,
-                    ..Resource::clone(&*self.state.known_resource(key)?)
-                });
+                let resource = Resource::clone(&*self.state.known_resource(key)?);
+                self.replace_resource(Resource { spec, ..resource });
                 derived::settle_replicas(self.state, key.id);
             }
         }
@@ -313,12 +318,12 @@ impl Change<'_> {
 
         // Set `has_lost_port` if the VM has no port; otherwise it would get a new one in the project's default network.
         let has_no_port = self.state.ports_of(id).next().is_none();
-        if let Some(own) = self.state.compute.vms.get_mut(&id).map(|vm| &mut vm.control) {
+        if let Some(vm) = self.state.compute.vms.get_mut(&id) {
             let disks = control.devices.iter().filter(|device| device.kind == Kind::Volume);
-            own.disk_slots = disks.map(|device| Some(device.id)).collect();
-            own.has_lost_port = has_no_port;
-            own.is_locked = control.is_locked;
-            own.shutdown_timeout_s = control.shutdown_timeout_s;
+            vm.control.disk_slots = disks.map(|device| Some(device.id)).collect();
+            vm.control.has_lost_port = has_no_port;
+            vm.control.is_locked = control.is_locked;
+            vm.control.shutdown_timeout_s = control.shutdown_timeout_s;
         }
 
         Ok(())
@@ -330,9 +335,11 @@ impl Change<'_> {
     pub(in crate::apply) fn release_held(&mut self, operation: &Operation) {
         let now = self.now();
         for subject in operation.created.iter().copied() {
+            if !self.state.is_held_by_restore(subject) || self.state.saved_object(subject).is_none() {
+                continue;
+            }
+
             match subject {
-                _ if !self.state.is_held_by_restore(subject)
-                    || self.state.saved_object(subject).is_none() => {}
                 Subject::Vm(id) => {
                     self.revoke(id, VmPhase::Pending);
                 }

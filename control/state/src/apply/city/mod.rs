@@ -35,16 +35,16 @@ impl Effect for InitCity {
         }
 
         let before = change.state.clone();
-        let begun = begin(self, change);
-        if begun.is_err() {
+        let verdict = create_city(self, change);
+        if verdict.is_err() {
             *change.state = before;
             change.events.clear();
         }
-        begun
+        verdict
     }
 }
 
-fn begin(init: &InitCity, change: &mut Change<'_>) -> Verdict {
+fn create_city(init: &InitCity, change: &mut Change<'_>) -> Verdict {
     let default = Name::new("default").expect("`default` is a name");
     change.state.city = Some(City {
         id: init.city,
@@ -67,10 +67,8 @@ fn begin(init: &InitCity, change: &mut Change<'_>) -> Verdict {
     admit::enrol(change, *node, *public_key, profile)?;
     CreateDepartment { id: init.department, name: default.clone() }.apply(change)?;
 
-    let id = init.project;
-    let department = init.department;
-    let name = default;
-    CreateProject { id, department, name, quota: Quota::default() }.apply(change)?;
+    CreateProject { id: init.project, department: init.department, name: default, quota: Quota::default() }
+        .apply(change)?;
     init.admin.apply(change)?;
     init.flavors.iter().try_for_each(|flavor| flavor.apply(change))
 }
@@ -119,9 +117,9 @@ impl Effect for SettingsChange {
             city.region.change(self.time_zone.as_deref(), self.locale.as_deref());
         }
 
-        if std::mem::replace(&mut change.state.settings, settings) != settings
-            || change.state.region() != region_before
-        {
+        let is_changed = change.state.settings != settings || change.state.region() != region_before;
+        change.state.settings = settings;
+        if is_changed {
             change.event(Subject::City, None, EventKind::SettingsChanged);
         }
 

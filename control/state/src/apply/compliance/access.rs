@@ -80,10 +80,12 @@ impl Effect for CountersignAudit {
         }
 
         at_most("bytes of a signed hash", self.witness.document.len(), DOCUMENT_BYTES_MAX)?;
-        let current: BTreeSet<_> = state.audit_witnesses().map(|(treaty, _)| treaty.id).collect();
+
+        let witnessed_treaties: BTreeSet<_> = state.audit_witnesses().map(|(treaty, _)| treaty.id).collect();
         let held =
-            state.audit_witnesses().find(|(treaty, _)| treaty.id == self.treaty).map(|(_, treaty)| treaty);
+            state.audit_witnesses().find(|(treaty, _)| treaty.id == self.treaty).map(|(_, witness)| witness);
         let witness = match (held, self.witness.conflict) {
+            // The first conflict stays on record.
             (Some(held), _) if held.conflict.is_some() => return Ok(()),
             // The partner's audit log no longer contains a hash that the partner signed. Keep the earlier
             // signed document as evidence of what that log held.
@@ -92,14 +94,14 @@ impl Effect for CountersignAudit {
             }
             (Some(_), _) => self.witness.clone(),
             (None, _) => {
-                room_for("countersigned audit logs", current.len(), WITNESSES_MAX)?;
+                room_for("countersigned audit logs", witnessed_treaties.len(), WITNESSES_MAX)?;
                 self.witness.clone()
             }
         };
 
         let now = change.now();
         let witnesses = &mut Arc::make_mut(&mut change.state.audit).witnesses;
-        witnesses.retain(|treaty, _| current.contains(treaty));
+        witnesses.retain(|treaty, _| witnessed_treaties.contains(treaty));
         witnesses.insert(self.treaty, (now, witness));
         Ok(())
     }

@@ -31,10 +31,14 @@ impl State {
     /// them.
     pub fn needs_fetched(&self, files: ResourceId, now: Timestamp) -> Option<bool> {
         let operation = self.operations.all().find(|operation| operation.fetched.contains(&files))?;
-        Some(match self.started_from(files).filter(|(_, status)| !status.is_lost()) {
-            Some((_, status)) => status.is_restoring,
-            None => operation.ended_at.is_none_or(|at| now.since_ms(at) < RUNNER_STOPS_WITHIN_MS),
-        })
+        if let Some((_, status)) = self.started_from(files)
+            && !status.is_lost()
+        {
+            return Some(status.is_restoring);
+        }
+
+        let may_still_write = operation.ended_at.is_none_or(|at| now.since_ms(at) < RUNNER_STOPS_WITHIN_MS);
+        Some(may_still_write)
     }
 
     pub(super) fn is_fetching(&self, files: ResourceId) -> bool {
@@ -83,8 +87,10 @@ impl Change<'_> {
         if !status.is_lost() {
             let is_repeated =
                 database.from.as_ref().is_some_and(|from| (from.of, from.to) == (files.id, files.to));
-            let has_data = || message::database_not_lost(&resource.name).invalid("database");
-            return if is_repeated { Ok(()) } else { Err(has_data()) };
+            if is_repeated {
+                return Ok(());
+            }
+            return Err(message::database_not_lost(&resource.name).invalid("database"));
         }
 
         if database.engine.recipe(version).is_none() {
@@ -104,7 +110,10 @@ impl Change<'_> {
                 database.version = Some(version.into());
             }
         })?;
-        self.database(id, |status| (status.is_restoring, status.backup.holders) = (true, holders));
+        self.database(id, |status| {
+            status.is_restoring = true;
+            status.backup.holders = holders;
+        });
 
         // Keep the generation, because no setting has changed. A change based on the former spec is still
         // refused, because its `restored_at` differs.
@@ -138,7 +147,9 @@ impl Change<'_> {
     /// Abandons the restores of an operation that has failed. Databases that have started keep running.
     pub(in crate::apply) fn abandon_restores_of(&mut self, operation: &Operation) {
         for files in &operation.fetched {
-            if let Some((id, _)) = self.state.started_from(*files).filter(|(_, status)| status.is_restoring) {
+            if let Some((id, status)) = self.state.started_from(*files)
+                && status.is_restoring
+            {
                 self.abandon_restore(id).expect("the database is being restored");
             }
         }

@@ -8,6 +8,7 @@ use scp_model::{
 };
 
 use crate::{
+    State,
     apply::{
         Change, Effect, Verdict,
         check::{invalid, room_for, stale, unfit},
@@ -20,17 +21,8 @@ impl Effect for CreateArchive {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let state = &*change.state;
         if !state.compute.images.contains_key(&self.id) {
-            let used = state.archives_in_use();
-            let own = state
-                .compute
-                .images
-                .values()
-                .filter(|image| image.is_archive && image.project == self.project);
-            room_for(
-                "unused packages",
-                own.filter(|image| !used.contains(&image.id)).count(),
-                ARCHIVES_UNUSED_MAX,
-            )?;
+            let unused = unused_archives_of(state, self.project).count();
+            room_for("unused packages", unused, ARCHIVES_UNUSED_MAX)?;
         }
 
         change.create_archive(self)
@@ -78,6 +70,13 @@ pub(in crate::apply) fn record(create: &CreateArchive, created_at: Timestamp) ->
     }
 }
 
+fn unused_archives_of(state: &State, project: ProjectId) -> impl Iterator<Item = ImageId> {
+    let used = state.archives_in_use();
+    let archives =
+        state.compute.images.values().filter(move |image| image.is_archive && image.project == project);
+    archives.map(|image| image.id).filter(move |id| !used.contains(id))
+}
+
 fn user_of(actor: Actor) -> Option<UserId> {
     if let Actor::User(user, _) = actor.without_address() { Some(user) } else { None }
 }
@@ -102,9 +101,14 @@ impl Change<'_> {
     /// Whether the archive's size is within its limit. From format level 4 on, a user's archive may be a database dump,
     /// so the limit for images applies; the API enforces the lower limit for application packages.
     fn has_valid_size(&self, archive: &CreateArchive) -> bool {
-        let may_be_dump = self.state.level >= Level::FOURTH && !matches!(self.actor, Actor::Node(_));
-        let limit = if self.state.level >= Level::FOURTH { BUNDLE_BYTES_MAX } else { ARCHIVE_BYTES_MAX };
-        (1..=if may_be_dump { IMAGE_BYTES_MAX } else { limit }).contains(&archive.content.size_bytes)
+        let limit = if self.state.level < Level::FOURTH {
+            ARCHIVE_BYTES_MAX
+        } else if matches!(self.actor, Actor::Node(_)) {
+            BUNDLE_BYTES_MAX
+        } else {
+            IMAGE_BYTES_MAX
+        };
+        (1..=limit).contains(&archive.content.size_bytes)
     }
 
     pub(in crate::apply) fn create_archive(&mut self, asked: &CreateArchive) -> Verdict {
@@ -118,8 +122,8 @@ impl Change<'_> {
     /// Stores an archive for any owner, including the city.
     pub(super) fn store_archive(&mut self, asked: &CreateArchive) -> Verdict {
         let CreateArchive { id, project, name, visibility, content, held_by } = asked.clone();
-        if let Some(there) = self.state.compute.images.get(&id) {
-            let is_same = there.is_archive && there.project == project && there.content == content;
+        if let Some(existing) = self.state.compute.images.get(&id) {
+            let is_same = existing.is_archive && existing.project == project && existing.content == content;
             return if is_same { Ok(()) } else { Err(Rejection::IdTaken { subject: Subject::Image(id) }) };
         }
         if !self.has_valid_size(asked) {
@@ -143,10 +147,9 @@ impl Change<'_> {
     /// Deletes a project's archives. A former runtime's archive that other projects' releases still use stays
     /// until those are gone.
     pub(in crate::apply) fn drop_archives_of(&mut self, project: ProjectId) {
-        let used = self.state.archives_in_use();
-        let own =
-            self.state.compute.images.values().filter(|image| image.is_archive && image.project == project);
-        let unused: Vec<ImageId> = own.map(|image| image.id).filter(|id| !used.contains(id)).collect();
-        unused.into_iter().for_each(|id| self.forget_image(id));
+        let unused: Vec<ImageId> = unused_archives_of(self.state, project).collect();
+        for id in unused {
+            self.forget_image(id);
+        }
     }
 }

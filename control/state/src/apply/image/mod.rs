@@ -41,12 +41,12 @@ impl Effect for CreateImage {
 fn insert(create: &CreateImage, change: &mut Change<'_>) -> Verdict {
     let subject = Subject::Image(create.id);
     if let Some(image) = change.state.compute.images.get(&create.id) {
-        let same = !image.is_deleted
+        let is_same = !image.is_deleted
             && image.project == create.project
             && image.name == create.name
             && image.visibility == create.visibility
             && image.content == create.content;
-        return if same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
+        return if is_same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
     }
 
     sizes_are_possible(&create.content)?;
@@ -221,11 +221,13 @@ impl Change<'_> {
     /// Forgets the image, so that none of its replicas is wanted any more.
     pub(super) fn forget_image(&mut self, id: ImageId) {
         let Some(image) = self.state.compute.images.remove(&id) else { return };
-        let copies: Vec<NodeId> = image.replicas.keys().copied().collect();
+        let holders: Vec<NodeId> = image.replicas.keys().copied().collect();
         self.state.residency.data_classes.remove(&Subject::Image(id));
         self.state.compute.origins.remove(&id);
         self.state.compute.uefi_images.remove(&id);
-        copies.into_iter().for_each(|node| derived::settle_copy(self.state, id, node));
+        for node in holders {
+            derived::settle_copy(self.state, id, node);
+        }
         self.settle_source(image.source);
     }
 }

@@ -22,7 +22,9 @@ impl Effect for ServeShare {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let state = &*change.state;
         let status = state.storage.volumes.get(&self.volume);
-        if status.is_none_or(|status| !state.needs_server(self.volume) || status.revision != self.basis) {
+        let is_current =
+            status.is_some_and(|status| state.needs_server(self.volume) && status.revision == self.basis);
+        if !is_current {
             return Err(stale("the share has changed meanwhile"));
         }
 
@@ -43,7 +45,9 @@ impl Effect for MoveRouterAddress {
         if !change.state.nodes.get(&self.node).is_some_and(|node| node.is_up()) {
             return Err(stale("the node is not up"));
         }
-        if change.state.apps.router_node.replace(self.node) != Some(self.node) {
+
+        if change.state.apps.router_node != Some(self.node) {
+            change.state.apps.router_node = Some(self.node);
             change.event(Subject::City, None, EventKind::RouterAddressMoved { node: self.node });
         }
         Ok(())
@@ -96,8 +100,10 @@ impl Change<'_> {
             (Kind::App | Kind::LoadBalancer | Kind::ExternalNetwork, Some(before)) => {
                 let draft =
                     Draft { id: key.id, name: &before.name, project: None, before: Some(&before.spec) };
-                let spec = resources::complete(self.state, &draft, before.spec.clone());
-                if let Some(spec) = spec.ok().filter(|spec| *spec != before.spec) {
+                let completed = resources::complete(self.state, &draft, before.spec.clone());
+                if let Ok(spec) = completed
+                    && spec != before.spec
+                {
                     self.respec(key, spec);
                 }
             }

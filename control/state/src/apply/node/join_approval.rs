@@ -37,7 +37,8 @@ impl State {
         let usable = |token: &&JoinToken| token.used.is_none() && token.expires_at > self.time;
         let tokens = self.join_tokens.values().filter(usable).filter(|token| self.needs_approval(token));
         tokens.filter_map(|token| {
-            Some((token, token.applicant.as_ref().filter(|applicant| !applicant.is_approved)?))
+            let waiting = token.applicant.as_ref().filter(|applicant| !applicant.is_approved)?;
+            Some((token, waiting))
         })
     }
 
@@ -56,29 +57,37 @@ impl State {
 
 /// Whether a token that is created now counts as an administrator's.
 pub(super) fn is_administrator(change: &Change<'_>) -> bool {
-    let has_role = |id| {
-        let user = change.state.tenancy.users.get(&id);
-        user.is_some_and(|user| user.city_roles.contains(&CityRole::Admin))
-    };
+    if change.state.level < Level::THIRD {
+        return false;
+    }
 
-    change.state.level >= Level::THIRD
-        && match change.actor {
-            Actor::User(user, _) | Actor::Program { user, .. } => has_role(user),
-            Actor::Local(_) | Actor::Leader(_) | Actor::Node(_) => true,
+    match change.actor {
+        Actor::User(user, _) | Actor::Program { user, .. } => {
+            let user = change.state.tenancy.users.get(&user);
+            user.is_some_and(|user| user.city_roles.contains(&CityRole::Admin))
         }
+        Actor::Local(_) | Actor::Leader(_) | Actor::Node(_) => true,
+    }
 }
 
 /// Refuses a server that lacks its approval. An existing member needs none.
 pub(in crate::apply) fn check(state: &State, token: &JoinToken, key: &PublicKey) -> Verdict {
-    match &token.applicant {
-        Some(applicant) if applicant.public_key != *key => Err(Rejection::TokenUsed),
-        Some(applicant) if applicant.is_approved => Ok(()),
-        Some(_) | None if !state.needs_approval(token) || state.is_member(key) => Ok(()),
-        Some(_) | None => Err(Rejection::WrongState {
-            subject: Subject::JoinToken(token.id),
-            state: "waiting for an administrator's approval".into(),
-        }),
+    if let Some(applicant) = &token.applicant {
+        if applicant.public_key != *key {
+            return Err(Rejection::TokenUsed);
+        }
+        if applicant.is_approved {
+            return Ok(());
+        }
     }
+    if !state.needs_approval(token) || state.is_member(key) {
+        return Ok(());
+    }
+
+    Err(Rejection::WrongState {
+        subject: Subject::JoinToken(token.id),
+        state: "waiting for an administrator's approval".into(),
+    })
 }
 
 impl Effect for RequestJoin {
@@ -88,6 +97,7 @@ impl Effect for RequestJoin {
         let token = change.state.join_tokens.get(&admission.token);
         let token = token.filter(|token| token.secret_digest == admission.secret_digest);
         let token = token.ok_or(Rejection::TokenUnknown)?;
+
         let is_of_another =
             token.applicant.as_ref().is_some_and(|applicant| applicant.public_key != admission.public_key);
         if token.used.is_some() || is_of_another {
@@ -99,6 +109,7 @@ impl Effect for RequestJoin {
         if token.applicant.is_some() {
             return Ok(());
         }
+
         // Do not request approval for a server that would be refused afterwards.
         admit::key_is_of(admission.node, &admission.public_key)?;
         admit::profile_is_acceptable(change.state, admission.node, &admission.profile)?;
@@ -146,7 +157,8 @@ impl Effect for ApproveJoin {
 impl Effect for SetJoinApproval {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let city = change.state.city.as_mut().ok_or(Rejection::NotInitialised)?;
-        if city.requires_join_approval.replace(self.is_required) != Some(self.is_required) {
+        if city.requires_join_approval != Some(self.is_required) {
+            city.requires_join_approval = Some(self.is_required);
             change.event(Subject::City, None, EventKind::SettingsChanged);
         }
         Ok(())

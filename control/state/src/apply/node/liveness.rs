@@ -39,8 +39,11 @@ impl Effect for MarkNodeDown {
         let node = change.state.nodes.get_mut(&self.node).expect("the node was found above");
         node.liveness = Liveness::Down { since, evidence: evidence.clone() };
         change.event(Subject::Node(self.node), None, EventKind::NodeDown { evidence });
+
         let evicted: Vec<Unit> = change.state.evictions_on(self.node).map(|eviction| eviction.unit).collect();
-        evicted.into_iter().for_each(|unit| change.settle(unit));
+        for unit in evicted {
+            change.settle(unit);
+        }
         change.settle_volumes_on(self.node);
         Ok(())
     }
@@ -97,12 +100,13 @@ fn evidence_is_sound(change: &Change<'_>, node: NodeId, evidence: &Evidence) -> 
         return Err(invalid("evidence.leader_silence_ms", why));
     }
 
-    let counts = |observer: &NodeId| change.state.nodes.get(observer).is_some_and(|node| node.is_up());
-    let answers = evidence.observers.iter().filter(|(observer, _)| counts(observer));
-    let answers: Vec<u64> = answers.filter_map(|(_, silence)| *silence).collect();
+    let is_up = |observer: &NodeId| change.state.nodes.get(observer).is_some_and(|node| node.is_up());
+    let live_observers = evidence.observers.iter().filter(|(observer, _)| is_up(observer));
+    let answers: Vec<u64> = live_observers.filter_map(|(_, silence)| *silence).collect();
     let silent = answers.iter().filter(|silence| **silence >= SILENCE_MS_MIN).count();
-    let alone = answers.is_empty() && !has_witness(change.state, change.actor, node);
-    if alone || 2 * silent > answers.len() {
+    let is_leader_alone = answers.is_empty() && !has_witness(change.state, change.actor, node);
+    let has_majority = 2 * silent > answers.len();
+    if is_leader_alone || has_majority {
         return Ok(());
     }
 

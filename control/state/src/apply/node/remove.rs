@@ -25,14 +25,10 @@ impl Effect for RemoveNode {
         if change.state.nodes.len() == 1 {
             return Err(Rejection::Forbidden { why: texts::last_node_city_stays().into() });
         }
-        match (self.force, node.is_up()) {
-            (true, false) => {}
-            (true, true) => {
-                let subject = Subject::Node(self.node);
-                let state = "up".into();
-                return Err(Rejection::WrongState { subject, state });
-            }
-            (false, _) => nothing_depends_on(change.state, node)?,
+        if !self.force {
+            nothing_depends_on(change.state, node)?;
+        } else if node.is_up() {
+            return Err(Rejection::WrongState { subject: Subject::Node(self.node), state: "up".into() });
         }
         if let Some(volume) = only_copy_on(change.state, self.node) {
             let by = texts::volume_whose_only_current_copy(&volume.name).into();
@@ -49,35 +45,53 @@ impl Effect for RemoveNode {
         change.purge_only_copies_on(self.node);
         change.end_share_servers_on(self.node);
         change.pause_fills(|fill| fill.node == Some(self.node));
-        // Handle VMs first: their volumes' heads go with them.
-        let placed: Vec<Unit> = change.state.units_on(self.node).collect();
-        for unit in placed {
-            match unit {
-                Unit::Vm(vm) => change.evacuate(vm),
-                Unit::Replica(volume) => change.drop_replica(volume, self.node),
-                Unit::Head(volume) => change.settle_head(volume),
-                Unit::Member(database) => change.lose_member(database, self.node),
-                Unit::Instance(key) => {
-                    let why = change.note_cause(texts::server_removed());
-                    change.abandon_instance(key, &why);
-                }
-            }
-        }
-        let evicted: Vec<Unit> = change.state.evictions_on(self.node).map(|eviction| eviction.unit).collect();
-        // Dropping these evictions unblocks nothing, because nothing waits for a node that is down.
-        evicted.into_iter().for_each(|unit| change.drop_eviction(self.node, unit));
-        drop_replicas(change.state, self.node);
-        let left: Vec<Holding> = change.state.holdings_on(self.node).map(|(holding, _)| holding).collect();
-        left.into_iter().for_each(|holding| change.state.end_holding(holding, self.node));
-        change.state.nodes.remove(&self.node);
-        change.state.storage.engines.remove(&self.node);
-        let disks: Vec<DiskId> = change.state.disks_on(self.node).map(|(disk, _)| disk).collect();
-        disks.into_iter().for_each(|disk| drop(change.state.storage.disks.remove(&(self.node, disk))));
-        change.state.derived.allocated.remove(&self.node);
+        take_units_off(change, self.node);
+        forget_node(change.state, self.node);
         change.state.derived.names.remove(&(NameScope::Nodes, name.clone()));
         change.event(Subject::Node(self.node), None, EventKind::NodeRemoved { name });
         Ok(())
     }
+}
+
+/// Ends the placements and the evictions on a node.
+fn take_units_off(change: &mut Change<'_>, node: NodeId) {
+    // Handle VMs first: their volumes' heads go with them.
+    let placed: Vec<Unit> = change.state.units_on(node).collect();
+    for unit in placed {
+        match unit {
+            Unit::Vm(vm) => change.evacuate(vm),
+            Unit::Replica(volume) => change.drop_replica(volume, node),
+            Unit::Head(volume) => change.settle_head(volume),
+            Unit::Member(database) => change.lose_member(database, node),
+            Unit::Instance(key) => {
+                let why = change.note_cause(texts::server_removed());
+                change.abandon_instance(key, &why);
+            }
+        }
+    }
+
+    // Dropping these evictions unblocks nothing, because nothing waits for a node that is down.
+    let evicted: Vec<Unit> = change.state.evictions_on(node).map(|eviction| eviction.unit).collect();
+    for unit in evicted {
+        change.drop_eviction(node, unit);
+    }
+}
+
+/// Removes the records of a node, of its disks and of the data on them.
+fn forget_node(state: &mut State, node: NodeId) {
+    drop_image_replicas(state, node);
+    let holdings: Vec<Holding> = state.holdings_on(node).map(|(holding, _)| holding).collect();
+    for holding in holdings {
+        state.end_holding(holding, node);
+    }
+
+    state.nodes.remove(&node);
+    state.storage.engines.remove(&node);
+    let disks: Vec<DiskId> = state.disks_on(node).map(|(disk, _)| disk).collect();
+    for disk in disks {
+        state.storage.disks.remove(&(node, disk));
+    }
+    state.derived.allocated.remove(&node);
 }
 
 /// Checks that the city loses nothing with the node: no VM is placed there or still has to be removed from
@@ -115,7 +129,7 @@ fn nothing_depends_on(state: &State, node: &Node) -> Verdict {
     Err(Rejection::InUse { subject: Subject::Node(node.id), by })
 }
 
-fn drop_replicas(state: &mut State, node: NodeId) {
+fn drop_image_replicas(state: &mut State, node: NodeId) {
     let with_replica = state.compute.images.values().filter(|image| image.replicas.contains_key(&node));
     let with_replica: Vec<_> = with_replica.map(|image| image.id).collect();
     for id in with_replica {

@@ -1,7 +1,7 @@
 //! Restores an entry of the trash under its old id. Atomic: a refused restore leaves the entry as it was.
 
 use scp_model::{
-    EventKind, Kind, Name, ProjectId, Rejection, ResourceKey, Resources, Subject, Unit, VmId,
+    EventKind, Kind, Name, ProjectId, Rejection, ResourceId, ResourceKey, Resources, Subject, Unit, VmId,
     command::RestoreFromTrash,
     compliance::holding::Holding,
     network::spec::{FloatingIp, Port},
@@ -53,6 +53,7 @@ impl Change<'_> {
         {
             return Err(Rejection::NoRoom { what: texts::named_database(&name).into(), why });
         }
+
         restored::forget_lost_networks(self.state, project, &mut resource.spec);
         self.reunite_with_data(&mut resource, project)?;
         self.fill_in_home(project, &mut resource.spec)?;
@@ -60,31 +61,11 @@ impl Change<'_> {
 
         self.replace_resource(Resource { spec, generation: resource.generation + 1, ..resource });
         let subject = Subject::Resource(key);
-        self.state
-            .derived
-            .names
-            .insert((NameScope::Resources(key.kind, Some(project)), name.clone()), subject);
-        let holdings = match key.kind {
-            Kind::Database => vec![Holding::Unit(Unit::Member(key.id)), Holding::Backup(key.id)],
-            Kind::Volume => vec![Holding::Unit(Unit::Replica(key.id)), Holding::VolumeBackup(key.id)],
-            Kind::ExternalNetwork
-            | Kind::Network
-            | Kind::Subnet
-            | Kind::Router
-            | Kind::SecurityGroup
-            | Kind::Port
-            | Kind::FloatingIp
-            | Kind::Treaty
-            | Kind::Alert
-            | Kind::BackupSchedule
-            | Kind::App
-            | Kind::LoadBalancer
-            | Kind::Certificate
-            | Kind::AppSettings
-            | Kind::ServerGroup
-            | Kind::IscsiExport => Vec::new(),
-        };
-        holdings.into_iter().for_each(|holding| self.state.rename_holding(holding, &name));
+        let scope = NameScope::Resources(key.kind, Some(project));
+        self.state.derived.names.insert((scope, name.clone()), subject);
+        for holding in holdings_of(key) {
+            self.state.rename_holding(holding, &name);
+        }
         self.event(subject, Some(project), EventKind::ResourceCreated { name });
         self.settle_processes(key);
         Ok(())
@@ -101,6 +82,7 @@ impl Change<'_> {
         create::insert(self, id, &spec);
         let usage = self.state.derived.usage.get_mut(&project).expect("a project has its usage");
         usage.resources.disk_mib -= spec.resources.disk_mib;
+
         let restored = self.state.compute.vms.get_mut(&id).expect("the VM was inserted above");
         restored.created_at = vm.created_at;
         restored.control.stores = vm.stores.clone();
@@ -123,19 +105,14 @@ impl Change<'_> {
                 self.make(part.id, project, &renamed(&part.name), spec, Some(id))?;
             }
         }
-        vm.attached.iter().for_each(|key| self.reattach(project, *key, |spec| attached_to(id, spec)));
+
+        for key in &vm.attached {
+            self.reattach(project, *key, |spec| attached_to(id, spec));
+        }
         for (floating, port) in &vm.floating_ips {
             if self.state.spec_of::<Port>(*port).is_some_and(|port| port.vm == Some(id)) {
-                self.reattach(project, ResourceKey { kind: Kind::FloatingIp, id: *floating }, |spec| {
-                    match spec {
-                        Spec::FloatingIp(unattached)
-                            if unattached.port.is_none() && unattached.forwards.is_empty() =>
-                        {
-                            Some(Spec::FloatingIp(FloatingIp { port: Some(*port), ..unattached }))
-                        }
-                        _ => None,
-                    }
-                });
+                let key = ResourceKey { kind: Kind::FloatingIp, id: *floating };
+                self.reattach(project, key, |spec| pointed_at(*port, spec));
             }
         }
         self.connect_if_alone(id);
@@ -164,9 +141,8 @@ impl Change<'_> {
 
         // Also reattach the volumes that were deleted with the VM, but have been restored from the trash separately.
         for disk in vm.disks.iter().filter(|disk| disk.is_deleted_with_vm) {
-            self.reattach(project, ResourceKey { kind: Kind::Volume, id: disk.id }, |spec| {
-                attached_to(id, spec)
-            });
+            let key = ResourceKey { kind: Kind::Volume, id: disk.id };
+            self.reattach(project, key, |spec| attached_to(id, spec));
         }
 
         let restored = self.state.compute.vms.get_mut(&id).expect("the VM was restored");
@@ -195,6 +171,37 @@ impl Change<'_> {
             self.respec(key, spec);
         }
     }
+}
+
+/// The holdings that bear a resource's name.
+fn holdings_of(key: ResourceKey) -> Vec<Holding> {
+    match key.kind {
+        Kind::Database => vec![Holding::Unit(Unit::Member(key.id)), Holding::Backup(key.id)],
+        Kind::Volume => vec![Holding::Unit(Unit::Replica(key.id)), Holding::VolumeBackup(key.id)],
+        Kind::ExternalNetwork
+        | Kind::Network
+        | Kind::Subnet
+        | Kind::Router
+        | Kind::SecurityGroup
+        | Kind::Port
+        | Kind::FloatingIp
+        | Kind::Treaty
+        | Kind::Alert
+        | Kind::BackupSchedule
+        | Kind::App
+        | Kind::LoadBalancer
+        | Kind::Certificate
+        | Kind::AppSettings
+        | Kind::ServerGroup
+        | Kind::IscsiExport => Vec::new(),
+    }
+}
+
+/// Points a floating IP that leads nowhere at this port.
+fn pointed_at(port: ResourceId, spec: Spec) -> Option<Spec> {
+    let Spec::FloatingIp(floating) = spec else { return None };
+    let is_unattached = floating.port.is_none() && floating.forwards.is_empty();
+    is_unattached.then_some(Spec::FloatingIp(FloatingIp { port: Some(port), ..floating }))
 }
 
 /// Attaches an unattached port or volume to this VM.

@@ -35,12 +35,12 @@ impl Effect for CreateApiToken {
         let now = change.now();
         let subject = Subject::ApiToken(id);
         if let Some(token) = change.state.tenancy.api_tokens.get(&id) {
-            let same = token.user == user
+            let is_same = token.user == user
                 && token.name == self.name
                 && token.secret_digest == self.secret_digest
                 && token.limits == self.limits
                 && token.expires_at == self.expires_at;
-            return if same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
+            return if is_same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
         }
         if !change.state.tenancy.users.contains_key(&user) {
             return Err(Rejection::NotFound { subject: Subject::User(user) });
@@ -48,6 +48,7 @@ impl Effect for CreateApiToken {
         if let Some(project) = self.limits.project {
             change.state.known_project(project)?;
         }
+
         let token = ApiToken {
             id,
             user,
@@ -64,15 +65,23 @@ impl Effect for CreateApiToken {
         }
         let scope = NameScope::ApiTokens(user);
         change.state.name_is_free(scope, &self.name, "API token")?;
+
         // At the limit, drop the token that expired first. A program that rotates its token would otherwise
         // reach the limit after some years.
-        let own = change.state.api_tokens_of(user).count();
-        let is_full = own >= API_TOKENS_OF_USER_MAX && change.state.level >= scp_model::Level::FOURTH;
-        let expired = change.state.api_tokens_of(user).filter(|token| is_full && token.has_expired(now));
-        let expired = expired.min_by_key(|token| token.expires_at).map(|token| token.id);
-        room_for("API tokens of one user", own - usize::from(expired.is_some()), API_TOKENS_OF_USER_MAX)?;
+        let count = change.state.api_tokens_of(user).count();
+        let is_full = count >= API_TOKENS_OF_USER_MAX && change.state.level >= scp_model::Level::FOURTH;
+        let dropped = if is_full {
+            let expired = change.state.api_tokens_of(user).filter(|token| token.has_expired(now));
+            expired.min_by_key(|token| token.expires_at).map(|token| token.id)
+        } else {
+            None
+        };
+        let kept = count - usize::from(dropped.is_some());
+        room_for("API tokens of one user", kept, API_TOKENS_OF_USER_MAX)?;
         room_for("API tokens", change.state.tenancy.api_tokens.len(), API_TOKENS_MAX)?;
-        expired.into_iter().for_each(|id| change.drop_api_token(id));
+        if let Some(dropped) = dropped {
+            change.drop_api_token(dropped);
+        }
 
         change.state.derived.names.insert((scope, self.name.clone()), subject);
         change.state.tenancy.api_tokens.insert(id, token);
@@ -97,7 +106,8 @@ impl Effect for ResumeApiToken {
             return Err(Rejection::NotFound { subject: Subject::ApiToken(self.id) });
         };
 
-        if std::mem::take(&mut token.is_suspended) {
+        if token.is_suspended {
+            token.is_suspended = false;
             let owner = Subject::User(token.user);
             change.event(owner, None, EventKind::UserChanged);
         }
@@ -134,7 +144,9 @@ impl Change<'_> {
     /// Drops a user's API tokens, when the user is deleted or all of them are revoked.
     pub(super) fn drop_api_tokens_of(&mut self, user: UserId) {
         let ids: Vec<ApiTokenId> = self.state.api_tokens_of(user).map(|token| token.id).collect();
-        ids.into_iter().for_each(|id| self.drop_api_token(id));
+        for id in ids {
+            self.drop_api_token(id);
+        }
     }
 
     pub(super) fn suspend_api_tokens_of(&mut self, user: UserId) {
@@ -146,10 +158,12 @@ impl Change<'_> {
 
     /// Drops the tokens that are limited to this project, which is being deleted.
     pub(super) fn drop_api_tokens_for(&mut self, project: ProjectId) {
-        let only =
+        let limited =
             self.state.tenancy.api_tokens.values().filter(|token| token.limits.project == Some(project));
-        let ids: Vec<ApiTokenId> = only.map(|token| token.id).collect();
-        ids.into_iter().for_each(|id| self.drop_api_token(id));
+        let ids: Vec<ApiTokenId> = limited.map(|token| token.id).collect();
+        for id in ids {
+            self.drop_api_token(id);
+        }
     }
 }
 
@@ -178,10 +192,9 @@ pub(in crate::apply) fn permit(state: &State, proposal: &Proposal, note: &AuditN
         return refused("the API token is for reading only");
     }
 
-    if token
-        .limits
-        .project
-        .is_some_and(|only| note.project != Some(only) && !is_answer_of(state, only, proposal))
+    if let Some(project) = token.limits.project
+        && note.project != Some(project)
+        && !is_answer_of(state, project, proposal)
     {
         return refused("the API token is for another project");
     }

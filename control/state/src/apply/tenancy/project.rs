@@ -21,10 +21,10 @@ impl Effect for CreateProject {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Project(self.id);
         if let Some(project) = change.state.tenancy.projects.get(&self.id) {
-            let same = project.department == self.department
+            let is_same = project.department == self.department
                 && project.name == self.name
                 && project.quota == self.quota;
-            return if same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
+            return if is_same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
         }
         if !change.state.tenancy.departments.contains_key(&self.department) {
             return Err(Rejection::NotFound { subject: Subject::Department(self.department) });
@@ -35,15 +35,12 @@ impl Effect for CreateProject {
 
         let id = self.id;
         let name = self.name.clone();
-        let now = change.now();
-        let department = self.department;
-        let quota = self.quota;
         let project = Project {
             id,
-            department,
+            department: self.department,
             name: name.clone(),
-            quota,
-            created_at: now,
+            quota: self.quota,
+            created_at: change.now(),
             egress: Default::default(),
             trash_retention_s: None,
         };
@@ -82,7 +79,7 @@ impl Effect for DeleteProject {
         let scope = NameScope::Projects(project.department);
         let name = project.name.clone();
 
-        if let Some(by) = contents(change.state, self.id) {
+        if let Some(by) = describe_contents(change.state, self.id) {
             return Err(Rejection::InUse { subject, by });
         }
 
@@ -105,13 +102,14 @@ impl Effect for DeleteProject {
     }
 }
 
-fn contents(state: &State, project: ProjectId) -> Option<String> {
+/// Lists what keeps the project from being deleted; `None` if it is empty.
+fn describe_contents(state: &State, project: ProjectId) -> Option<String> {
     let Usage { vms, resources: _, images, keypairs } = state.usage_of(project);
 
     // The former contents of deleted volumes are purged with the trash.
     let volumes = state.trash_of(project).filter(|entry| entry.spec.kind() == Kind::Volume);
-    let images =
-        images.saturating_sub(volumes.flat_map(|volume| state.former_contents(volume.id)).count() as u64);
+    let former_contents = volumes.flat_map(|volume| state.former_contents(volume.id)).count();
+    let images = images.saturating_sub(former_contents as u64);
     let connected = resource::contents(state, project);
     if vms == 0 && images == 0 && keypairs == 0 && connected.is_empty() {
         return None;
@@ -124,13 +122,21 @@ fn contents(state: &State, project: ProjectId) -> Option<String> {
 /// Deletes the project's unused networks, routers and security groups, its backup schedules and its alerts. Dependent
 /// resources are deleted first.
 fn drop_frame(change: &mut Change<'_>, project: ProjectId) {
-    let networks = [Kind::Router, Kind::Network, Kind::SecurityGroup];
-    for kind in
-        networks.into_iter().chain([Kind::BackupSchedule, Kind::Certificate, Kind::ServerGroup, Kind::Alert])
-    {
+    let kinds = [
+        Kind::Router,
+        Kind::Network,
+        Kind::SecurityGroup,
+        Kind::BackupSchedule,
+        Kind::Certificate,
+        Kind::ServerGroup,
+        Kind::Alert,
+    ];
+    for kind in kinds {
         let of_project = change.state.resources_of(kind).filter(|resource| resource.project == Some(project));
         let keys: Vec<ResourceKey> = of_project.map(Resource::key).collect();
-        keys.into_iter().for_each(|key| change.drop_resource(key));
+        for key in keys {
+            change.drop_resource(key);
+        }
     }
 
     let quotas = &mut change.state.tenancy.resource_quotas;

@@ -37,7 +37,9 @@ impl Effect for ChangeLogins {
                 if let Some(city) = &mut change.state.city {
                     city.providers.remove(name);
                 }
-                users_of(change.state, name).into_iter().for_each(|user| leave(change, user));
+                for user in users_of(change.state, name) {
+                    leave(change, user);
+                }
                 Ok(())
             }
             Self::Sync { user, name, account, person, version } => {
@@ -47,9 +49,9 @@ impl Effect for ChangeLogins {
             Self::Leave { user, version } => {
                 let user = change.state.tenancy.users.get(user).cloned();
                 let Some(user) = user else { return Err(Rejection::NotFound { subject: self.subject() }) };
-                user.external
-                    .iter()
-                    .try_for_each(|account| is_current(change.state, &account.provider, *version))?;
+                if let Some(account) = &user.external {
+                    is_current(change.state, &account.provider, *version)?;
+                }
                 leave(change, user);
                 Ok(())
             }
@@ -76,11 +78,8 @@ fn users_of(state: &State, name: &Name) -> Vec<User> {
 
 fn set_provider(change: &mut Change<'_>, name: &Name, provider: &Provider) -> Verdict {
     is_current(change.state, name, provider.version)?;
-    coded_bytes_within(
-        "roles",
-        change.state.provider_settings(provider).join(", ").len(),
-        SETTINGS_BYTES_MAX,
-    )?;
+    let settings_bytes = change.state.provider_settings(provider).join(", ").len();
+    coded_bytes_within("roles", settings_bytes, SETTINGS_BYTES_MAX)?;
     coded_bytes_within("ca", provider.ca.len() + provider.secret.0.len(), RECORD_BYTES_MAX)?;
 
     if provider.version == 0 && change.state.providers().count() >= PROVIDERS_MAX {
@@ -108,31 +107,32 @@ fn sync(
     person: &Person,
 ) -> Verdict {
     let texts = [&account.subject, &account.login, &person.full_name, &person.email];
-    coded_bytes_within(
-        "groups",
-        account.groups.iter().chain(texts).map(String::len).sum(),
-        RECORD_BYTES_MAX,
-    )?;
+    let record_bytes: usize = account.groups.iter().chain(texts).map(String::len).sum();
+    coded_bytes_within("groups", record_bytes, RECORD_BYTES_MAX)?;
 
     let person = person.clone();
-    match change.state.user_of_account(account).cloned() {
-        Some(user) if user.id == id => {
-            let enabled = user.enabled || user.external.as_ref().is_some_and(|account| account.has_left);
-            let mut user = User { enabled, person, ..user };
-            link(&mut user, account, change.now());
-            store(change, user);
-            Ok(())
+    if let Some(user) = change.state.user_of_account(account).cloned() {
+        if user.id != id {
+            return Err(message::provider_changed(&account.provider).stale());
         }
-        None if !change.state.tenancy.users.contains_key(&id)
-            && !change.state.tenancy.retired_ids.contains_key(&Subject::User(id)) =>
-        {
-            let (city_roles, grants) = change.state.mapped_roles(account);
-            let external = Some(account.clone());
-            let user = User { city_roles, grants, person, external, ..change.new_user(id, name) };
-            change.add_user(user)
-        }
-        Some(_) | None => Err(message::provider_changed(&account.provider).stale()),
+
+        let enabled = user.enabled || user.external.as_ref().is_some_and(|account| account.has_left);
+        let mut user = User { enabled, person, ..user };
+        link(&mut user, account, change.now());
+        store(change, user);
+        return Ok(());
     }
+
+    let tenancy = &change.state.tenancy;
+    let is_id_taken = tenancy.users.contains_key(&id) || tenancy.retired_ids.contains_key(&Subject::User(id));
+    if is_id_taken {
+        return Err(message::provider_changed(&account.provider).stale());
+    }
+
+    let (city_roles, grants) = change.state.mapped_roles(account);
+    let external = Some(account.clone());
+    let user = User { city_roles, grants, person, external, ..change.new_user(id, name) };
+    change.add_user(user)
 }
 
 /// Replaces a user's account, and ends the logins that were made with an earlier password. The time of the change never goes
@@ -204,7 +204,9 @@ fn store(change: &mut Change<'_>, mut user: User) {
         return;
     }
 
-    if before.enabled && !user.enabled || before.has_role() && !user.has_role() {
+    let is_disabled = before.enabled && !user.enabled;
+    let loses_last_role = before.has_role() && !user.has_role();
+    if is_disabled || loses_last_role {
         user.tokens_valid_from = change.now();
         change.drop_api_tokens_of(id);
     }

@@ -21,11 +21,11 @@ impl Effect for CreateUser {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::User(self.id);
         if let Some(user) = change.state.tenancy.users.get(&self.id) {
-            let same = user.name == self.name
+            let is_same = user.name == self.name
                 && user.password_hash == self.password_hash
                 && user.city_roles == self.city_roles
                 && user.grants == self.grants;
-            return if same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
+            return if is_same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
         }
 
         line_within("password_hash", &self.password_hash, PASSWORD_HASH_BYTES_MAX)?;
@@ -84,8 +84,12 @@ fn person_fits(state: &State, id: UserId, person: &Person) -> Verdict {
             return Err(message::too_long(text.len(), Person::BYTES_MAX).invalid(field));
         }
     }
-    let other = state.local_user_with_email(&person.email).filter(|user| user.id != id);
-    other.map_or(Ok(()), |user| Err(message::email_taken(&user.name).invalid("email")))
+    if let Some(other) = state.local_user_with_email(&person.email)
+        && other.id != id
+    {
+        return Err(message::email_taken(&other.name).invalid("email"));
+    }
+    Ok(())
 }
 
 impl Effect for UpdateUser {
@@ -96,6 +100,7 @@ impl Effect for UpdateUser {
         };
         let given = self.grants.iter().filter(|(_, role)| role.is_some()).map(|(project, _)| project);
         projects_are_known(change.state, given)?;
+
         let mut changed = user.clone();
         if let Some(hash) = &self.password_hash {
             line_within("password_hash", hash, PASSWORD_HASH_BYTES_MAX)?;
@@ -117,13 +122,20 @@ impl Effect for UpdateUser {
             person_fits(change.state, self.id, person)?;
             changed.person.clone_from(person);
         }
+
         if changed != *user
             && let Some(account) = user.external.as_ref()
         {
             return Err(message::managed_by_provider(&user.name, &account.provider).invalid("user"));
         }
-        changed.external.iter_mut().for_each(|account| account.has_left &= self.enabled.is_none());
-        changed.enabled = self.enabled.unwrap_or(changed.enabled);
+
+        if let Some(enabled) = self.enabled {
+            changed.enabled = enabled;
+            // This decision stands when the provider reports the user again.
+            if let Some(account) = &mut changed.external {
+                account.has_left = false;
+            }
+        }
         let is_enabled_again = changed.enabled && !user.enabled && change.state.level >= Level::FOURTH;
         if self.revoke_tokens || is_enabled_again {
             changed.tokens_valid_from = change.now();

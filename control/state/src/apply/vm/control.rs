@@ -43,9 +43,9 @@ impl Effect for ControlVm {
         // Allow a rebuilt city to restore the firmware of a locked VM, because the VM is restored with its
         // lock.
         let is_recovery = matches!(self.action, VmAction::RestoreFirmware(_)) && vm.placement.is_none();
-        if !is_recovery
-            && !matches!(self.action, VmAction::Lock | VmAction::Unlock | VmAction::AddOwnGroup(_))
-        {
+        let ignores_lock =
+            matches!(self.action, VmAction::Lock | VmAction::Unlock | VmAction::AddOwnGroup(_));
+        if !is_recovery && !ignores_lock {
             change.state.is_unlocked(vm.id)?;
         }
 
@@ -69,7 +69,8 @@ impl Effect for ControlVm {
             }
             VmAction::Lock | VmAction::Unlock => {
                 let is_locked = self.action == VmAction::Lock;
-                if std::mem::replace(&mut change.control(vm.id).is_locked, is_locked) != is_locked {
+                let was_locked = std::mem::replace(&mut change.control(vm.id).is_locked, is_locked);
+                if is_locked != was_locked {
                     change.vm_event(&vm, if is_locked { VmEvent::Locked } else { VmEvent::Unlocked });
                 }
                 Ok(())
@@ -194,7 +195,8 @@ impl Change<'_> {
         state.is_unprotected(Subject::Vm(vm.id))?;
         has_no_pending_resize(vm)?;
 
-        if vm.node().and_then(|node| state.nodes.get(&node)).is_some_and(|node| !node.is_up()) {
+        let node = vm.node().and_then(|node| state.nodes.get(&node));
+        if node.is_some_and(|node| !node.is_up()) {
             return Err(wrong_state(vm, "on a server that is down"));
         }
         if state.boot_volume_of(vm.id).is_some() {
@@ -233,6 +235,7 @@ impl Change<'_> {
         let Some(id) = self.state.root_of(vm) else { return Ok(()) };
         let root = self.state.known_resource(ResourceKey { kind: Kind::Volume, id })?;
         let volume = *self.state.spec_of::<Volume>(id).expect("the disk of a VM is a volume");
+        // A revert to the same image leaves `image` unchanged, so the counter signals it.
         let reverts = volume.reverts + u64::from(volume.image == Some(image));
         let draft = Draft { id, name: &root.name, project: root.project, before: Some(&root.spec) };
         let asked = Spec::Volume(Volume { image: Some(image), reverts, ..volume });
@@ -294,8 +297,8 @@ impl Change<'_> {
 }
 
 pub(super) fn has_no_pending_resize(vm: &Vm) -> Verdict {
-    match vm.control.resize {
-        Some(_) => Err(wrong_state(vm, "waiting for the confirmation of a resize")),
-        None => Ok(()),
+    if vm.control.resize.is_some() {
+        return Err(wrong_state(vm, "waiting for the confirmation of a resize"));
     }
+    Ok(())
 }

@@ -25,88 +25,95 @@ use crate::{
 impl Effect for CreateVm {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         if change.state.compute.vms.contains_key(&self.id) {
-            return self.create(change);
+            return create_bare(change, self);
         }
 
         let Some(VmAttachments { network, disk }) = &self.attachments else {
-            self.create(change)?;
+            create_bare(change, self)?;
             change.connect_if_alone(self.id);
             return Ok(());
         };
 
         change.whole(|change| {
-            self.create(change)?;
+            create_bare(change, self)?;
             match *disk {
                 VmDisk::Ephemeral => {}
                 VmDisk::Volume { replicas } => change.make_root(self.id, replicas)?,
                 VmDisk::Existing(root) => change.attach_root(self.id, root)?,
             }
-            self.volumes.iter().try_for_each(|volume| change.attach_volume(self.id, *volume).map(drop))?;
+            for volume in &self.volumes {
+                change.attach_volume(self.id, *volume)?;
+            }
             change.connect(self.id, network)
         })
     }
 }
 
-trait Create {
-    /// Creates the VM without its attachments.
-    fn create(&self, change: &mut Change<'_>) -> Verdict;
+/// Creates the VM without its attachments.
+fn create_bare(change: &mut Change<'_>, create: &CreateVm) -> Verdict {
+    let id = create.id;
+    let spec = &create.spec;
+    let subject = Subject::Vm(id);
+
+    if let Some(vm) = change.state.compute.vms.get(&id) {
+        return if is_repeated(&vm.spec, spec) { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
+    }
+    if change.state.evictions_of(id).next().is_some() {
+        // A node that is down still has a deleted VM with this id, so the id cannot be reused yet.
+        return Err(Rejection::IdTaken { subject });
+    }
+    if change.state.is_id_kept(subject) {
+        return Err(Rejection::IdTaken { subject });
+    }
+
+    spec_is_acceptable(change.state.level, spec)?;
+    super::hardware::is_acceptable(change.state, spec, None)?;
+    may_exist_with_disk(change.state, create)?;
+
+    insert(change, id, spec);
+    if spec.hardware.has_tpm {
+        change.reset_store(id, StoreKind::Tpm);
+    }
+    let flavor = change.state.derived.names.get(&(NameScope::Flavors, spec.flavor.clone()));
+    if flavor.is_some_and(|flavor| change.state.compute.nesting.contains(flavor)) {
+        change.state.compute.nesting.insert(subject);
+    }
+
+    let kind = EventKind::VmCreated { name: spec.name.clone() };
+    change.event(subject, Some(spec.project), kind);
+    Ok(())
 }
 
-impl Create for CreateVm {
-    fn create(&self, change: &mut Change<'_>) -> Verdict {
-        let id = self.id;
-        let spec = &self.spec;
-        let subject = Subject::Vm(id);
+/// Checks the source of the VM's root disk, and then that the VM [may exist](may_exist).
+fn may_exist_with_disk(state: &State, create: &CreateVm) -> Verdict {
+    let spec = &create.spec;
+    if create.attachments.is_none() && !create.volumes.is_empty() {
+        return Err(invalid("volumes", "need attachments"));
+    }
 
-        if let Some(vm) = change.state.compute.vms.get(&id) {
-            return if same(&vm.spec, spec) { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
+    let disk = create.attachments.as_ref().map_or(VmDisk::Ephemeral, |attachments| attachments.disk);
+    match disk {
+        // The VM boots from an existing volume, so skip the disk quota and the image check. The volume
+        // already counts against the quota, and retains its image even if that has been deleted since.
+        VmDisk::Existing(_) => {
+            let resources = Resources { disk_mib: 0, ..spec.resources };
+            may_exist(state, &VmSpec { resources, ..spec.clone() })
         }
-        if change.state.evictions_of(id).next().is_some() {
-            // A node that is down still has a deleted VM with this id, so the id cannot be reused yet.
-            return Err(Rejection::IdTaken { subject });
-        }
-        if change.state.is_id_kept(subject) {
-            return Err(Rejection::IdTaken { subject });
-        }
-
-        spec_is_acceptable(change.state.level, spec)?;
-        super::hardware::is_acceptable(change.state, spec, None)?;
-
-        match &self.attachments {
-            // The VM boots from an existing volume, so skip the disk quota and the image check. The volume
-            // already counts against the quota, and retains its image even if that has been deleted since.
-            Some(VmAttachments { disk: VmDisk::Existing(_), .. }) => {
-                let resources = Resources { disk_mib: 0, ..spec.resources };
-                may_exist(change.state, &VmSpec { resources, ..spec.clone() })?;
+        VmDisk::Volume { .. } => {
+            if !spec.has_blank_disk {
+                image_fits(state, spec)?;
             }
-            None if !self.volumes.is_empty() => return Err(invalid("volumes", "need attachments")),
-            Some(VmAttachments { disk: VmDisk::Volume { .. }, .. }) if spec.has_blank_disk => {
-                may_exist(change.state, spec)?;
-            }
-            Some(_) | None if spec.has_blank_disk => {
+            may_exist(state, spec)
+        }
+        VmDisk::Ephemeral => {
+            if spec.has_blank_disk {
                 return Err(invalid("image", "is needed for an ephemeral disk"));
             }
-            Some(_) | None => {
-                image_fits(change.state, spec)?;
-                if !matches!(&self.attachments, Some(VmAttachments { disk: VmDisk::Volume { .. }, .. })) {
-                    change.state.can_copy_snapshot(change.state.usable_image(spec.image, spec.project)?)?;
-                }
-                may_exist(change.state, spec)?;
-            }
+            image_fits(state, spec)?;
+            let image = state.usable_image(spec.image, spec.project)?;
+            state.can_copy_snapshot(image)?;
+            may_exist(state, spec)
         }
-
-        insert(change, id, spec);
-        if spec.hardware.has_tpm {
-            change.reset_store(id, StoreKind::Tpm);
-        }
-        let flavor = change.state.derived.names.get(&(NameScope::Flavors, spec.flavor.clone()));
-        if flavor.is_some_and(|flavor| change.state.compute.nesting.contains(flavor)) {
-            change.state.compute.nesting.insert(subject);
-        }
-
-        let kind = EventKind::VmCreated { name: spec.name.clone() };
-        change.event(subject, Some(spec.project), kind);
-        Ok(())
     }
 }
 
@@ -127,7 +134,7 @@ pub(in crate::apply) fn may_exist(state: &State, spec: &VmSpec) -> Verdict {
 
 /// Whether a repeated request matches the existing VM. Fields that change later (power, reboots) and the MAC
 /// address, which the API drew at random, are ignored.
-fn same(existing: &VmSpec, asked: &VmSpec) -> bool {
+fn is_repeated(existing: &VmSpec, asked: &VmSpec) -> bool {
     let VmSpec { power, reboots, mac, .. } = *existing;
     VmSpec { power, reboots, mac, ..asked.clone() } == *existing
 }
@@ -153,15 +160,15 @@ fn spec_is_acceptable(level: scp_model::Level, spec: &VmSpec) -> Verdict {
     if spec.affinity.is_some() && spec.anti_affinity.is_some() {
         return Err(invalid("affinity", "a VM cannot be in an anti-affinity group too"));
     }
-
-    match spec.reboots {
-        0 => Ok(()),
-        _ => Err(invalid("reboots", "nothing was rebooted yet")),
+    if spec.reboots != 0 {
+        return Err(invalid("reboots", "nothing was rebooted yet"));
     }
+    Ok(())
 }
 
 pub(super) fn setup_is_acceptable(setup: &GuestSetup) -> Verdict {
-    setup.root_password_hash.iter().try_for_each(|hash| line_within("root_password", hash, 255))
+    let Some(hash) = &setup.root_password_hash else { return Ok(()) };
+    line_within("root_password", hash, 255)
 }
 
 /// Checks that the project can see the image, and that its disk fits the VM's.
@@ -193,8 +200,10 @@ fn quota_suffices(quota: Quota, usage: Usage, asked: Resources) -> Verdict {
         (QuotaResource::MemoryMib, quota.memory_mib, used.memory_mib, asked.memory_mib),
         (QuotaResource::DiskMib, quota.disk_mib, used.disk_mib, asked.disk_mib),
     ];
-    let mut rows = rows.into_iter();
-    rows.try_for_each(|(resource, limit, used, asked)| QuotaRow { resource, limit, used, asked }.check())
+    for (resource, limit, used, asked) in rows {
+        QuotaRow { resource, limit, used, asked }.check()?;
+    }
+    Ok(())
 }
 
 pub(in crate::apply) fn insert(change: &mut Change<'_>, id: VmId, spec: &VmSpec) {

@@ -123,7 +123,9 @@ impl Change<'_> {
     /// Cancels the migrations to a node that is removed.
     pub(in crate::apply) fn fail_migrations_to(&mut self, node: NodeId) {
         let arriving: Vec<VmId> = self.state.arrivals_on(node).map(|(vm, _)| vm.id).collect();
-        arriving.into_iter().for_each(|vm| self.fail_migration(vm, "the destination was removed"));
+        for vm in arriving {
+            self.fail_migration(vm, "the destination was removed");
+        }
     }
 
     /// Fails the migrations that can no longer be handed over. Runs after every command.
@@ -195,8 +197,9 @@ impl Change<'_> {
             vm.control.migration.as_deref().filter(|migration| migration.phase == MigrationPhase::Resuming);
         let Some(&Migration { from, to, .. }) = resuming else { return };
         if !is_same_guest {
-            return self
-                .fail_migration(vm.id, "the guest did not continue on the destination, and restarts there");
+            let why = "the guest did not continue on the destination, and restarts there";
+            self.fail_migration(vm.id, why);
+            return;
         }
 
         self.set_migration_phase(vm.id, MigrationPhase::Done);
@@ -242,7 +245,9 @@ impl Change<'_> {
 
 /// Why a migration cannot be handed over any more.
 fn broken_premise(state: &State, vm: &Vm, migration: &Migration) -> Option<Text> {
-    let (from, to) = state.nodes.get(&migration.from).zip(state.nodes.get(&migration.to))?;
+    let from = state.nodes.get(&migration.from)?;
+    let to = state.nodes.get(&migration.to)?;
+
     // The volume heads that wait on the destination have the migration's epoch. If a volume has got a newer
     // head since, its replicas would refuse the waiting one.
     let has_same_head = |volume: ResourceId| {

@@ -56,12 +56,10 @@ impl Effect for RecordVmSnapshot {
 
 fn is_free_image(state: &State, project: ProjectId, id: ImageId) -> Verdict {
     let subject = Subject::Image(id);
-    let image = state
-        .compute
-        .images
-        .get(&id)
-        .filter(|image| image.project == project && (image.pending.is_none() || image.is_in_replicas()));
-    match &image.ok_or(Rejection::NotFound { subject })?.snapshot {
+    let has_data = |image: &Image| image.pending.is_none() || image.is_in_replicas();
+    let image = state.compute.images.get(&id).filter(|image| image.project == project && has_data(image));
+    let image = image.ok_or(Rejection::NotFound { subject })?;
+    match &image.snapshot {
         Some(part) => Err(Rejection::InUse { subject, by: format!("snapshot {}", part.name) }),
         None => Ok(()),
     }
@@ -76,7 +74,8 @@ impl Effect for RevertVm {
         let vm = state.name_of(Subject::Vm(self.vm)).expect("the VM was found above");
         let name = &self.snapshot;
         let parts = state.vm_snapshot(self.vm, &self.snapshot);
-        if parts.first().is_none_or(|(_, part)| part.disks != parts.len() as u64) {
+        let is_complete = parts.first().is_some_and(|(_, part)| part.disks == parts.len() as u64);
+        if !is_complete {
             let fault = if parts.is_empty() { "does not exist" } else { "lacks an image that was deleted" };
             return Err(invalid("snapshot", format!("{name} {fault}; see: scpctl vm snapshots {vm}")));
         }
@@ -85,15 +84,20 @@ impl Effect for RevertVm {
             let mut reverted = BTreeSet::new();
             for (image, part) in parts {
                 let target = state.volume_to_revert(self.vm, &part.source);
-                let (resource, volume) = target
-                    .filter(|(resource, _)| reverted.insert(resource.id))
-                    .ok_or_else(|| missing_volume(vm, image, part))?;
+                let (resource, volume) = target.ok_or_else(|| missing_volume(vm, image, part))?;
+                // Each disk of the snapshot needs a volume of its own.
+                let is_first_use = reverted.insert(resource.id);
+                if !is_first_use {
+                    return Err(missing_volume(vm, image, part));
+                }
+
                 if state.has_snapshot(resource.id, image.id) {
                     change.begin_revert(resource, image.id)?;
                     continue;
                 }
 
                 is_reachable(&state, image)?;
+                // A revert to the same image leaves `image` unchanged, so the counter signals it.
                 let reverts = volume.reverts + u64::from(volume.image == Some(image.id));
                 let spec = Spec::Volume(Volume { image: Some(image.id), reverts, ..*volume });
 

@@ -21,9 +21,40 @@ use crate::{
     route::{Alias, Route},
 };
 
+/// Types of the messages that a client sends.
+mod frontend {
+    pub(super) const BIND: u8 = b'B';
+    pub(super) const CLOSE: u8 = b'C';
+    pub(super) const DESCRIBE: u8 = b'D';
+    pub(super) const EXECUTE: u8 = b'E';
+    pub(super) const FUNCTION_CALL: u8 = b'F';
+    pub(super) const PARSE: u8 = b'P';
+    pub(super) const QUERY: u8 = b'Q';
+    pub(super) const SYNC: u8 = b'S';
+    pub(super) const TERMINATE: u8 = b'X';
+}
+
+/// Types of the messages that the engine sends. Some letters mean something else in `frontend`.
+mod backend {
+    pub(super) const COMMAND_COMPLETE: u8 = b'C';
+    pub(super) const DATA_ROW: u8 = b'D';
+    pub(super) const ERROR: u8 = b'E';
+    pub(super) const NOTICE: u8 = b'N';
+    pub(super) const NOTIFICATION: u8 = b'A';
+    pub(super) const READY_FOR_QUERY: u8 = b'Z';
+}
+
+/// A message's body follows its type (one byte) and its length (four bytes).
+const BODY_OFFSET: usize = 5;
+/// The transaction status in a `ReadyForQuery` outside a transaction.
+const STATUS_IDLE: u8 = b'I';
+
 /// Pattern for SQL that may set a custom setting, such as `app.tenant`. The engine does not list custom
 /// settings, so such a session cannot move. The syntax works in both the engine's regular expressions and
 /// ours.
+///
+/// The alternatives match a `SET` of a dotted name, a `SET` that is assembled in a string, and a `set_config`
+/// whose name is dotted or computed.
 const OWN_SETTING: &str = concat!(
     r#"(^|\W)set([\s"]|session\s|/\*([^*]|\*[^/])*\*/|--[^\n]*\n)+[^\s=.,;']+\s*\.[\s"]*[^\s=,;']+\s*(=|\sto\W|/\*|--)"#,
     r"|'\s*set\s+(session\s+)?[%']",
@@ -38,9 +69,11 @@ fn sets_custom_setting(text: &[u8]) -> bool {
     own.is_match(text) && own.is_match(&local.replace_all(text, b""))
 }
 
-const STATE: &str = include_str!("state.sql");
+/// Lists a session's state as rows of kind, name, text and parameter types. The kind is `setting`, `sql` (from
+/// `PREPARE`), `parse` (from a `Parse` message), or `pinned` if the session cannot move.
+const STATE_QUERY: &str = include_str!("state.sql");
 /// The name under which the proxy prepares its own statements. Using a name leaves the client's unnamed statement intact.
-const OURS: &[u8] = b"scp:proxy\0";
+const PROXY_STATEMENT_NAME: &[u8] = b"scp:proxy\0";
 /// A session that has more than this in settings and statements is closed.
 const SAVED_BYTES_MAX: usize = 16 << 20;
 
@@ -56,6 +89,7 @@ pub(super) struct Session {
     /// The key with which the client cancels a statement.
     alias: Alias,
     traffic: Traffic,
+    /// The rows of [`STATE_QUERY`], kept from `save` until `restore` succeeds.
     saved: Vec<Row>,
     /// Set if the client's login and database stand for those of an application's binding.
     gate: Option<Gate>,
@@ -66,9 +100,11 @@ pub(super) struct Session {
 struct Traffic {
     /// Number of requests that `ReadyForQuery` has not answered. It may be too high, because the engine
     /// ignores a `Sync` during `COPY`, but never too low.
-    open: u64,
+    open_requests: u64,
+    /// The client has sent extended-query messages, but not yet the `Sync` that ends them.
     lacks_sync: bool,
     is_in_transaction: bool,
+    /// The session cannot move: it may have set a custom setting, or sent a statement too long to inspect.
     is_pinned: bool,
     /// A cancel request was sent for the open request, and the engine has not answered it with an error.
     is_cancelled: bool,
@@ -79,62 +115,64 @@ struct Traffic {
 impl Traffic {
     fn request(&mut self, message: &[u8]) {
         let kind = message[0];
-        let body = &message[5..];
+        let body = &message[BODY_OFFSET..];
 
         match kind {
-            // The engine answers `Query`, `Sync` and `FunctionCall` with `ReadyForQuery`.
-            b'Q' | b'S' | b'F' => {
-                self.open += 1;
+            // The engine answers each of these with `ReadyForQuery`.
+            frontend::QUERY | frontend::SYNC | frontend::FUNCTION_CALL => {
+                self.open_requests += 1;
                 self.lacks_sync = false;
             }
-            // `Parse`, `Bind`, `Execute`, `Describe` and `Close` need a `Sync` after them.
-            b'P' | b'B' | b'E' | b'D' | b'C' => self.lacks_sync = true,
+            // These need a `Sync` after them.
+            frontend::PARSE | frontend::BIND | frontend::EXECUTE | frontend::DESCRIBE | frontend::CLOSE => {
+                self.lacks_sync = true
+            }
             _ => {}
         }
 
-        if matches!(kind, b'Q' | b'P') && !self.is_pinned {
+        if matches!(kind, frontend::QUERY | frontend::PARSE) && !self.is_pinned {
             self.is_pinned = message.len() >= HEAD_BYTES || sets_custom_setting(body);
         }
 
         // A `Parse` without a name replaces the unnamed statement. A `Query`, or a `Close` of it, removes it.
         match (kind, body) {
-            (b'P', [0, ..]) => message.clone_into(&mut self.unnamed),
-            (b'Q', _) | (b'C', b"S\0") => self.unnamed.clear(),
+            (frontend::PARSE, [0, ..]) => message.clone_into(&mut self.unnamed),
+            (frontend::QUERY, _) | (frontend::CLOSE, b"S\0") => self.unnamed.clear(),
             _ => {}
         }
     }
 
     /// Whether a message of the engine reports a commit whose wait for a replica was cancelled.
     fn is_unconfirmed_commit(&self, message: &[u8]) -> bool {
-        let mut fields = message[5..].split(|byte| *byte == 0);
+        let mut fields = message[BODY_OFFSET..].split(|byte| *byte == 0);
         match message[0] {
             // Match the name of the routine that raises the warning, because SQL could imitate the warning's
             // text.
-            b'N' => fields.any(|field| field == b"RSyncRepWaitForLSN"),
+            backend::NOTICE => fields.any(|field| field == b"RSyncRepWaitForLSN"),
             // With `client_min_messages = error` the engine sends no warning, so treat any commit after a cancel
             // request as unconfirmed. Read queries are exempt: they may have finished before the cancel arrived.
-            b'C' if self.is_cancelled => {
+            backend::COMMAND_COMPLETE if self.is_cancelled => {
                 let tag = fields.next().unwrap_or_default();
                 let is_query =
                     ["SELECT", "SHOW", "FETCH"].iter().any(|word| tag.starts_with(word.as_bytes()));
-                tag == b"COMMIT" || !self.is_in_transaction && !is_query
+                tag == b"COMMIT" || (!self.is_in_transaction && !is_query)
             }
             _ => false,
         }
     }
 
     fn answer(&mut self, message: &[u8]) {
-        if matches!(message[0], b'E' | b'Z') {
+        if matches!(message[0], backend::ERROR | backend::READY_FOR_QUERY) {
             self.is_cancelled = false;
         }
-        if let [b'Z', _, _, _, _, status] = message {
-            self.open = self.open.saturating_sub(1);
-            self.is_in_transaction = *status != b'I';
+        if let [backend::READY_FOR_QUERY, _, _, _, _, status] = message {
+            self.open_requests = self.open_requests.saturating_sub(1);
+            self.is_in_transaction = *status != STATUS_IDLE;
         }
     }
 
     fn is_idle(&self) -> bool {
-        self.open == 0 && !self.lacks_sync && !self.is_in_transaction && !self.is_pinned
+        self.open_requests == 0 && !self.lacks_sync && !self.is_in_transaction && !self.is_pinned
     }
 }
 
@@ -156,13 +194,13 @@ impl Protocol for Session {
     }
 
     fn request(&mut self, message: &[u8], to: &mut BytesMut) -> io::Result<()> {
-        if self.traffic.open == 0 && !self.traffic.lacks_sync {
+        if self.traffic.open_requests == 0 && !self.traffic.lacks_sync {
             // No request is open, so discard any pending cancellation: it was meant for an earlier request.
             self.alias.take_cancel();
         }
 
         if let Some(gate) = self.gate.as_mut()
-            && matches!(message[0], b'Q' | b'P')
+            && matches!(message[0], frontend::QUERY | frontend::PARSE)
         {
             gate.observe(message);
         }
@@ -173,12 +211,12 @@ impl Protocol for Session {
     }
 
     fn answer(&mut self, message: &[u8], to: &mut BytesMut) -> io::Result<()> {
-        if matches!(message[0], b'C' | b'E') {
+        if matches!(message[0], backend::COMMAND_COMPLETE | backend::ERROR) {
             self.traffic.is_cancelled |= self.alias.take_cancel();
         }
 
         if self.traffic.is_unconfirmed_commit(message) {
-            put(to, b'E', &[UNCONFIRMED]);
+            put(to, backend::ERROR, &[UNCONFIRMED]);
             return Err(io::Error::other("a commit's wait for a replica was cancelled"));
         }
 
@@ -193,18 +231,21 @@ impl Protocol for Session {
 
     async fn save(&mut self, ends: &mut Ends) -> io::Result<bool> {
         self.saved =
-            execute(ends, STATE.as_bytes(), &[OWN_SETTING, LOCAL_SETTING].map(str::as_bytes)).await?;
+            execute(ends, STATE_QUERY.as_bytes(), &[OWN_SETTING, LOCAL_SETTING].map(str::as_bytes)).await?;
 
         let can_move = !self.saved.iter().any(|row| row.first().is_some_and(|kind| kind == b"pinned"));
         if can_move {
-            put(&mut ends.engine.output, b'X', &[]);
+            put(&mut ends.engine.output, frontend::TERMINATE, &[]);
             ends.engine.send().await?;
         }
         Ok(can_move)
     }
 
     async fn restore(&mut self, ends: &mut Ends, route: &Route) -> io::Result<()> {
-        self.alias.point_to(self.login.at_engine(ends, route, &mut BytesMut::new()).await?);
+        // The client is already logged in, so the engine's greeting is discarded.
+        let cancel_key = self.login.at_engine(ends, route, &mut BytesMut::new()).await?;
+        self.alias.point_to(cancel_key);
+
         for row in &self.saved {
             let [kind, name, text, types] = &row[..] else { return Err(malformed()) };
             match &kind[..] {
@@ -212,8 +253,13 @@ impl Protocol for Session {
                     execute(ends, b"SELECT pg_catalog.set_config($1, $2, false)", &[name, text]).await?
                 }
                 b"sql" => execute(ends, text, &[]).await?,
+                // The remaining kind is `parse`.
                 _ => {
-                    put(&mut ends.engine.output, b'P', &[name, b"\0", text, b"\0", &encode_type_ids(types)?]);
+                    put(
+                        &mut ends.engine.output,
+                        frontend::PARSE,
+                        &[name, b"\0", text, b"\0", &encode_type_ids(types)?],
+                    );
                     sync(ends).await??
                 }
             };
@@ -239,6 +285,7 @@ fn encode_type_ids(text: &[u8]) -> io::Result<Vec<u8>> {
     Ok(encoded)
 }
 
+/// Appends a message whose body consists of `parts`.
 fn put(to: &mut BytesMut, kind: u8, parts: &[&[u8]]) {
     let body = parts.concat();
     to.put_u8(kind);
@@ -254,19 +301,19 @@ async fn execute(ends: &mut Ends, statement: &[u8], values: &[&[u8]]) -> io::Res
         bound.put_slice(value);
     }
 
-    // Send `Parse`, `Bind`, `Execute` and `Close`. The zeros select the unnamed portal, text formats and all rows.
+    // The zeros select the unnamed portal, text formats and all rows.
     let to = &mut ends.engine.output;
-    put(to, b'P', &[OURS, statement, &[0; 3]]);
-    put(to, b'B', &[b"\0", OURS, &[0; 2], &bound, &[0; 2]]);
-    put(to, b'E', &[&[0; 5]]);
-    put(to, b'C', &[b"S", OURS]);
+    put(to, frontend::PARSE, &[PROXY_STATEMENT_NAME, statement, &[0; 3]]);
+    put(to, frontend::BIND, &[b"\0", PROXY_STATEMENT_NAME, &[0; 2], &bound, &[0; 2]]);
+    put(to, frontend::EXECUTE, &[&[0; 5]]);
+    put(to, frontend::CLOSE, &[b"S", PROXY_STATEMENT_NAME]);
     sync(ends).await?
 }
 
 /// Returns the rows of the statements sent. The inner error is the engine's rejection, after which the
 /// connection stays usable.
 async fn sync(ends: &mut Ends) -> io::Result<io::Result<Vec<Row>>> {
-    put(&mut ends.engine.output, b'S', &[]);
+    put(&mut ends.engine.output, frontend::SYNC, &[]);
     let mut rows = Vec::new();
     let mut refusal = None;
     let mut room = SAVED_BYTES_MAX;
@@ -275,11 +322,11 @@ async fn sync(ends: &mut Ends) -> io::Result<io::Result<Vec<Row>>> {
         room -= message.len();
 
         match message[0] {
-            b'D' => rows.push(parse_row(&message)?),
-            b'E' => refusal = Some(refused(&message)),
+            backend::DATA_ROW => rows.push(parse_row(&message)?),
+            backend::ERROR => refusal = Some(refused(&message)),
             // Notifications are forwarded to the client.
-            b'A' => ends.client.output.extend_from_slice(&message),
-            b'Z' => return Ok(refusal.map_or(Ok(rows), Err)),
+            backend::NOTIFICATION => ends.client.output.extend_from_slice(&message),
+            backend::READY_FOR_QUERY => return Ok(refusal.map_or(Ok(rows), Err)),
             _ => {}
         }
     }
@@ -288,14 +335,14 @@ async fn sync(ends: &mut Ends) -> io::Result<io::Result<Vec<Row>>> {
 /// Reports the error by its code alone: its text may quote a tenant's data, and operators read the proxy's
 /// log.
 fn refused(message: &[u8]) -> io::Error {
-    let code = message[5..].split(|byte| *byte == 0).find_map(|field| field.strip_prefix(b"C"));
+    let code = message[BODY_OFFSET..].split(|byte| *byte == 0).find_map(|field| field.strip_prefix(b"C"));
     io::Error::other(format!("PostgreSQL answers with error {}", code.unwrap_or_default().escape_ascii()))
 }
 
 /// Parses a `DataRow`. NULL, whose length is -1, is returned as empty.
 fn parse_row(message: &[u8]) -> io::Result<Row> {
-    // The values follow the message's kind, its length and the number of columns.
-    let mut rest = message.get(7..).ok_or_else(malformed)?;
+    // The values follow the number of columns, which takes two bytes.
+    let mut rest = message.get(BODY_OFFSET + 2..).ok_or_else(malformed)?;
     let mut row = Vec::new();
     while !rest.is_empty() {
         let length = usize::try_from(i32::from_be_bytes(bytes_at(rest, 0)?)).unwrap_or(0);

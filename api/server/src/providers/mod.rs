@@ -34,7 +34,7 @@ use self::ldap::{Connection, Entry, Password};
 use crate::{Code, input::text, texts, v1::Problem};
 
 /// Timeout of a login, which is below the time limits of the API and the router.
-const LOGIN_WITHIN: Duration = Duration::from_secs(18);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(18);
 
 /// Runs an exchange with a login provider, with limits on concurrency and duration, because unauthenticated
 /// clients can trigger it.
@@ -46,9 +46,10 @@ pub(crate) async fn limited<T>(
     timed(work).await
 }
 
+/// Runs an exchange with a login provider, and fails it after [`LOGIN_TIMEOUT`].
 pub(crate) async fn timed<T>(work: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
     let late = |_| Problem::new(Code::DirectoryUnavailable, texts::directory_did_not_answer_in());
-    timeout(LOGIN_WITHIN, Box::pin(work)).await.map_err(late)?
+    timeout(LOGIN_TIMEOUT, Box::pin(work)).await.map_err(late)?
 }
 
 /// A login provider with its secret decrypted.
@@ -58,6 +59,7 @@ pub(crate) struct Opened {
 }
 
 impl Opened {
+    /// Decrypts the provider's secret. Fails in a dry run.
     pub(crate) fn new(server: &Server, name: &Name, stored: &Provider) -> Result<Self, Problem> {
         server.deny_dry_run()?;
         let mut settings = stored.clone();
@@ -81,6 +83,7 @@ impl Opened {
             .remedy(texts::try_again_local_users_can().colon(&format!("scpctl directory test {name}")))
     }
 
+    /// Builds the record that ties a user to their account at this provider.
     pub(crate) fn link(&self, account: &Account) -> ExternalAccount {
         let Account { subject, login, groups, password_changed_at, .. } = account.clone();
         ExternalAccount {
@@ -129,12 +132,18 @@ pub(crate) struct Account {
 
 /// The form in which groups and mail addresses are compared: NFC, in lower case.
 pub(crate) fn folded(name: &str) -> String {
-    text::password(name.trim()).to_lowercase()
+    normalised(name).to_lowercase()
 }
 
+/// Trims a name, and normalises its Unicode by the same rules as a password's.
+fn normalised(name: &str) -> String {
+    text::password(name.trim())
+}
+
+/// Truncates a text to [`Person::BYTES_MAX`], and replaces control characters with spaces.
 fn printable(text: &str) -> String {
-    let fitting = text.char_indices().take_while(|(at, c)| at + c.len_utf8() <= Person::BYTES_MAX);
-    fitting.map(|(_, c)| if c.is_control() { ' ' } else { c }).collect()
+    let truncated = &text[..text.floor_char_boundary(Person::BYTES_MAX)];
+    truncated.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 fn person(full_name: &str, email: &str) -> Person {
@@ -144,16 +153,26 @@ fn person(full_name: &str, email: &str) -> Person {
 /// The person whose password is checked.
 #[derive(Clone, Copy)]
 pub(crate) enum Claimant<'a> {
+    /// A login name as it was typed, which any directory may know.
     Typed(&'a str),
+    /// An existing user's account, which is looked up only in its own directory.
     Linked(&'a ExternalAccount),
 }
 
+/// A person's entry, and the open connection to the directory that has it.
+struct Located {
+    provider: Opened,
+    connection: Connection,
+    entry: Entry,
+}
+
+/// Looks a person up in the directory `name`. Returns `None` if it does not know them.
 async fn locate(
     server: &Server,
     state: &State,
     name: &str,
     who: Claimant<'_>,
-) -> Result<Option<(Opened, Connection, Entry)>, Problem> {
+) -> Result<Option<Located>, Problem> {
     if matches!(who, Claimant::Linked(account) if account.provider.as_str() != name) {
         return Ok(None);
     }
@@ -161,11 +180,11 @@ async fn locate(
     let provider = Opened::named(server, state, name)?;
     let mut connection = Connection::open(&provider).await.map_err(|error| provider.unavailable(&error))?;
     let entry = match who {
-        Claimant::Typed(typed) => connection.find(&printable(&text::password(typed.trim()))).await,
+        Claimant::Typed(typed) => connection.find(&printable(&normalised(typed))).await,
         Claimant::Linked(account) => connection.find_subject(&account.subject).await,
     };
     let entry = entry.map_err(|error| provider.unavailable(&error))?;
-    Ok(entry.map(|entry| (provider, connection, entry)))
+    Ok(entry.map(|entry| Located { provider, connection, entry }))
 }
 
 /// The check of a password of a person whom a directory knows.
@@ -186,28 +205,30 @@ pub(crate) async fn check_password(
     address: IpAddr,
 ) -> Result<Option<Checked>, Problem> {
     let work = async {
-        let mut outcome = Ok(None);
+        // A directory that fails matters only if no other one knows the person.
+        let mut last_failure = None;
         for name in ldap_names(state) {
             match locate(server, state, &name, who).await {
-                Ok(Some((provider, connection, entry))) => {
+                Ok(Some(Located { provider, connection, entry })) => {
                     let subject = connection.subject(&entry);
                     let login = entry.login();
-                    let account = bind(server, state, &provider, connection, &entry, password).await;
+                    let account = authenticate(server, state, &provider, connection, &entry, password).await;
                     if account.is_err() {
                         tracing::info!(directory = %name, account = entry.dn(), %address, "a login has failed");
                     }
                     return Ok(Some(Checked { provider, subject, login, account }));
                 }
                 Ok(None) => {}
-                Err(problem) => outcome = Err(problem),
+                Err(problem) => last_failure = Some(problem),
             }
         }
-        outcome
+        last_failure.map_or(Ok(None), Err)
     };
     limited(server, work).await
 }
 
-async fn bind(
+/// Returns the entry's account if the password is right. The attempt counts towards the [`lockout`] limit.
+async fn authenticate(
     server: &Server,
     state: &State,
     provider: &Opened,
@@ -216,8 +237,10 @@ async fn bind(
     password: &str,
 ) -> Result<Account, Problem> {
     // A locked service account would stop every login of the city.
-    if state.providers().any(|(_, settings)| settings.issuer().is_none() && entry.is_named(&settings.account))
-    {
+    let is_service_account = state
+        .providers()
+        .any(|(_, settings)| settings.issuer().is_none() && entry.is_named(&settings.account));
+    if is_service_account {
         return Err(login_failed());
     }
 

@@ -1,4 +1,5 @@
-//! The warnings of the two-person rule.
+//! Warnings about the two-person rule, under which an action needs the agreement of two approvers: actions that
+//! bypass it, requests that wait, and rules with too few approvers.
 
 use scp_api_core::view::{Names, approvals::requester};
 use scp_model::{
@@ -20,30 +21,26 @@ fn warn_of_exceptions(
     shows: impl Fn(Option<ProjectId>) -> bool,
     out: &mut Warnings,
 ) {
-    let listed = state
-        .tenancy
-        .approvals
-        .iter()
-        .rev()
-        .filter(|(_, approval)| approval.is_listed(now) && shows(approval.need.project));
-    let exceptions = listed
-        .filter(|(_, approval)| approval.agreed.len() < AGREEMENTS)
-        .filter_map(|(number, approval)| Some((number, approval, approval.valid_from?)));
-    for (number, approval, from) in exceptions.take(WARNINGS_EACH) {
+    let approvals = state.tenancy.approvals.iter().rev();
+    let exceptions = approvals.filter_map(|(number, approval)| {
+        let valid_from = approval.valid_from?;
+        let is_shown = approval.is_listed(now) && shows(approval.need.project);
+        let lacks_agreements = approval.agreed.len() < AGREEMENTS;
+        (is_shown && lacks_agreements).then_some((number, approval, valid_from))
+    });
+
+    for (number, approval, valid_from) in exceptions.take(WARNINGS_EACH) {
         let who = requester(state, approval);
         let what = &approval.need.english();
-        let from = v1::Time(from);
-        let (code, message, remedy) = match approval.is_emergency {
-            true => {
-                let until = v1::Time(approval.expires_at);
-                let reason = names.words(&approval.reason);
-                let message = texts::emergency_access_may_from_until(&who, &what, &from, &until, &reason);
-                ("emergency_access", message, texts::approver_reviews_audit_log_then())
-            }
-            false => {
-                let message = texts::can_without_approval_from_on(&who, &names.words(what), &from);
-                ("rule_change_announced", message, texts::approver_can_prevent())
-            }
+        let from = v1::Time(valid_from);
+        let (code, message, remedy) = if approval.is_emergency {
+            let until = v1::Time(approval.expires_at);
+            let reason = names.words(&approval.reason);
+            let message = texts::emergency_access_may_from_until(&who, &what, &from, &until, &reason);
+            ("emergency_access", message, texts::approver_reviews_audit_log_then())
+        } else {
+            let message = texts::can_without_approval_from_on(&who, &names.words(what), &from);
+            ("rule_change_announced", message, texts::approver_can_prevent())
         };
 
         out.add(code, message, remedy.colon(&format!("scpctl approval close {number}")))
@@ -81,12 +78,22 @@ pub(crate) fn waiting_requests(state: &State, shows: impl Fn(&Approval) -> bool)
     out.list
 }
 
+/// Adds the warnings for the whole city, including all its projects.
 pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnings) {
     warn_of_exceptions(state, now, names, |_| true, out);
-    let is_enabled = |id: &&UserId| state.tenancy.users.get(*id).is_some_and(|user| user.enabled);
-    let short =
-        state.tenancy.approvers.iter().filter(|(_, ids)| ids.iter().filter(is_enabled).count() < AGREEMENTS);
-    for (project, _) in short.take(WARNINGS_EACH) {
+    warn_of_missing_approvers(state, out);
+}
+
+/// Warns of rules that have too few enabled approvers to approve anything.
+fn warn_of_missing_approvers(state: &State, out: &mut Warnings) {
+    let is_enabled = |id: &UserId| state.tenancy.users.get(id).is_some_and(|user| user.enabled);
+    let understaffed = state.tenancy.approvers.iter().filter(|(_, approvers)| {
+        let enabled = approvers.iter().filter(|id| is_enabled(id)).count();
+        enabled < AGREEMENTS
+    });
+
+    for (project, _) in understaffed.take(WARNINGS_EACH) {
+        // The city's own rule has no project, so its id is empty and the command takes no argument.
         let id = project.map(|id| id.to_string()).unwrap_or_default();
         let owner = project.map_or_else(terms::city, |id| state.title(Subject::Project(id)).into());
         let message = texts::two_person_rule_has_fewer(&owner);

@@ -1,17 +1,27 @@
 //! Ops: complete instructions to a driver, which makes no decisions. Ops are idempotent, and
 //! the driver responds with [`Fact`](crate::Fact)s.
-
-use serde::{Deserialize, Serialize};
+//!
+//! Three counters recur. An *epoch* is the Raft index that granted a placement, a *generation* counts changes of
+//! a resource's spec, and a *revision* counts changes of its replicas or members. A volume's *head* is its
+//! frontend, which serves the guest and writes to all replicas.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
 };
 
+use serde::{Deserialize, Serialize};
+
 use crate::{
-    Digest, DiskId, Epoch, ImageId, Name, NodeId, ProjectId, ResourceId, Resources, Timestamp, Unit, VmId,
+    Digest, DiskId, Epoch, ImageId, Level, Name, NodeId, ProjectId, ResourceId, Resources, Timestamp, Unit,
+    VmId,
     app::{InstanceKey, order::EnsureInstance},
-    database::{Encryption, Engine, Restore},
+    database::{
+        Encryption, Engine, Restore,
+        endpoint::NodeAddress,
+        settings::Settings,
+        upgrade::{Period, Upgrade},
+    },
     encryption::keys::KeyName,
     image::{Firmware, ImageContent, ImageFormat},
     node::processor::GuestCpu,
@@ -20,14 +30,14 @@ use crate::{
         hardware::{FirmwareStores, Hardware},
         migration::MigrationOp,
     },
-    volume::{Contents, FileDisk, Mark},
+    volume::{Contents, FileDisk, IoLimits, Mark, ReplicaFormat, ReplicaStorage},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
     /// Ensures that this node has the complete, verified image.
     EnsureImage(EnsureImage),
-    /// Drop the node's copy of an image.
+    /// Drops the node's copy of an image.
     RemoveImage { image: ImageId },
     /// Ensures that the VM is defined and running as specified. A paused VM resumes, unless it is to be
     /// paused. A running VM keeps running, and gains or loses disks and NICs.
@@ -35,7 +45,7 @@ pub enum Op {
     /// Ensures that the VM is defined and not running: ACPI shutdown first, forced after `grace_ms`. With
     /// `reaction_ms`, it is forced that early if the guest has not written to its root disk by then.
     StopVm { vm: VmId, epoch: Epoch, generation: u64, grace_ms: u64, reaction_ms: Option<u64> },
-    /// Restart the guest in place: stop it as `StopVm` does, then start it.
+    /// Restarts the guest in place: stops it as `StopVm` does, then starts it.
     RebootVm { vm: VmId, epoch: Epoch, generation: u64, reboots: u64, grace_ms: u64 },
     /// Removes everything of the VM at or below this epoch: process, definition and disk.
     RemoveVm { vm: VmId, epoch: Epoch },
@@ -53,7 +63,7 @@ pub enum Op {
     RemoveDisk { disk: DiskId },
     /// Starts the instance. The outcome is observed later.
     EnsureInstance(Box<EnsureInstance>),
-    /// Put the result of a build that has succeeded into the image store, as [`InstanceKey::archive`].
+    /// Puts the result of a build that has succeeded into the image store, as [`InstanceKey::archive`].
     StoreBuild(InstanceKey),
     /// One step of a live migration.
     Migrate(Box<MigrationOp>),
@@ -148,6 +158,7 @@ pub struct EnsureVm {
     /// Whether the guest can run virtual machines itself.
     pub nested_virtualisation: bool,
     pub firmware: Firmware,
+    /// Number of reboots requested so far.
     pub reboots: u64,
     /// The guest is to be paused. Its devices change only after it is resumed.
     #[serde(default, with = "crate::Since::<3>")]
@@ -263,7 +274,7 @@ pub struct EnsureReplica {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageOrder {
     /// Format to use for a new file.
-    pub format: crate::volume::ReplicaFormat,
+    pub format: ReplicaFormat,
     /// A file in an earlier format is converted in the background.
     pub converts: bool,
     /// The number of integrity checks requested so far ([`Volume::checks`](crate::volume::Volume::checks)).
@@ -276,11 +287,12 @@ pub struct StorageOrder {
 
 impl StorageOrder {
     /// Whether the file still needs a conversion to match this desired state.
-    pub fn is_unmet_by(self, file: crate::volume::ReplicaStorage) -> bool {
-        file.format < Some(self.format) || self.flattens && !file.is_standalone
+    pub fn is_unmet_by(self, file: ReplicaStorage) -> bool {
+        file.format < Some(self.format) || (self.flattens && !file.is_standalone)
     }
 }
 
+/// The head that a replica accepts writes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Serves {
     pub epoch: Epoch,
@@ -300,13 +312,15 @@ pub struct EnsureHead {
     /// has lost writes. Release 0.2 sends neither this field nor `damaged`.
     #[serde(default)]
     pub required: Mark,
+    /// What was known about the replicas' contents when the head was granted. `None` if the replicated state,
+    /// and not the head, chose which replicas to trust.
     #[serde(default)]
     pub opened_as: Option<Contents>,
     /// Replicas with damaged blocks, which the head repairs.
     #[serde(default)]
     pub damaged: BTreeSet<NodeId>,
     #[serde(default)]
-    pub limits: crate::volume::IoLimits,
+    pub limits: IoLimits,
 }
 
 impl EnsureHead {
@@ -322,7 +336,7 @@ impl EnsureHead {
             required: Mark::EMPTY,
             opened_as: None,
             damaged: BTreeSet::new(),
-            limits: Default::default(),
+            limits: IoLimits::default(),
         }
     }
 
@@ -331,6 +345,7 @@ impl EnsureHead {
     }
 }
 
+/// A replica, as its head needs to know it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeadReplica {
     /// The epoch of the replica's placement.
@@ -360,34 +375,39 @@ pub struct EnsureMember {
     /// and grows with its log, so data with a lower number is an outdated copy.
     pub sequence: u64,
     /// All other members of the database. They store this member's sequence numbers that are newer than `sequence`.
-    pub peers: Vec<crate::database::endpoint::NodeAddress>,
+    pub peers: Vec<NodeAddress>,
     /// Users with their password verifiers.
     pub users: BTreeMap<Name, String>,
     pub read_only_users: BTreeSet<Name>,
+    /// Names of the logical databases.
     pub schemas: BTreeSet<Name>,
     pub extensions: BTreeSet<Name>,
     /// Extensions that an administrator has added to the allow list.
     pub allowed_extensions: BTreeSet<Name>,
     pub locale: Option<String>,
     pub sort_orders: BTreeMap<Name, String>,
-    pub settings: crate::database::settings::Settings,
+    pub settings: Settings,
     /// It is this member's turn to restart, if new resources or settings need that.
     pub may_restart: bool,
+    /// Number of engine restarts requested so far.
     pub restarts: u64,
+    /// The secret from which the backup key and the password of the platform's own user are derived.
     pub secret: Digest,
     pub encryption: Encryption,
     /// The project whose key encrypts the member's data.
     pub project: ProjectId,
+    /// A full backup is due if the last one is older than this.
     pub full_after: Timestamp,
     /// Moments whose backup files do not expire, each with its period of backups.
-    pub kept_moments: BTreeMap<Timestamp, crate::database::upgrade::Period>,
+    pub kept_moments: BTreeMap<Timestamp, Period>,
+    /// Set if the database starts from the backups of another database.
     pub from: Option<Restore>,
     /// DNS name by which clients find the database.
     pub dns_name: String,
     /// The added disk that holds the member's data; `None` for the system disk.
     pub disk: Option<DiskId>,
     /// The city's format level, which determines the formats that the other members can read.
-    pub level: crate::Level,
+    pub level: Level,
     /// The major version of the database's data.
     pub version: String,
     /// When the current period of backups started. A member whose data is from an earlier period replaces it
@@ -401,7 +421,7 @@ pub struct EnsureMember {
     /// A running engine restarts once this revision of its root file system is on the node.
     pub update_to: Option<Digest>,
     /// The upgrade in progress.
-    pub upgrade: Option<crate::database::upgrade::Upgrade>,
+    pub upgrade: Option<Upgrade>,
 }
 
 impl EnsureMember {
@@ -411,6 +431,7 @@ impl EnsureMember {
     }
 }
 
+/// A database member's part in replication.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     /// The member accepts writes.

@@ -1,5 +1,5 @@
-//! The city's settings through which every project's mail passes, or from which its code comes: the relay, the outbound proxy,
-//! mirrors and runtimes.
+//! Describes changes to the city's mail relay, outbound proxy, package mirrors and runtimes. Such a change is a
+//! *rerouting*: it alters where every project's mail passes, or where its code comes from.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ const CHANGES_MAX: usize = 16;
 
 impl State {
     /// Describes how a command changes the city's mail relay, outbound proxy, mirrors or runtimes, if it
-    /// does.
+    /// does. Unlike [`Self::reroutings`], the result is cut to a size that can be stored.
     pub fn rerouting(&self, command: &Command) -> Option<Vec<Message>> {
         let after = match command {
             Command::CreateResource(create) => &create.spec,
@@ -37,6 +37,7 @@ impl State {
             text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX));
         }
 
+        // Messages can be stored only from level 4 on.
         if self.level >= Level::FOURTH && !changes.is_empty() { Some(changes) } else { None }
     }
 
@@ -57,26 +58,18 @@ impl State {
             }
         }
 
-        let old = &before.registries;
-        let new = &after.registries;
-        let mirrors = [
-            ("pypi", &old.pypi, &new.pypi),
-            ("npm", &old.npm, &new.npm),
-            ("composer", &old.composer, &new.composer),
-            ("debian", &old.debian, &new.debian),
-        ];
+        changes.extend(describe_mirror_changes(before, after));
+        changes.extend(self.describe_runtime_changes(before, after));
+        changes
+    }
 
-        for (manager, _, url) in mirrors.into_iter().filter(|(_, old, new)| old != new) {
-            changes.push(match url {
-                Some(url) => message::set_mirror(manager, without_login(url)),
-                None => message::remove_mirror(manager),
-            });
-        }
-
+    fn describe_runtime_changes(&self, before: &AppSettings, after: &AppSettings) -> Vec<Message> {
         // Compare by digest, because each upload has another id and an approval must also cover the repeated
         // command.
         let content =
             |root: &AddedRoot| self.compute.images.get(&root.archive).map(|image| image.content.digest);
+
+        let mut changes = Vec::new();
         for name in before.roots.keys().chain(after.roots.keys()).collect::<BTreeSet<&Name>>() {
             let old_content = before.roots.get(name).map(content);
             let new_content = after.roots.get(name).map(content);
@@ -93,6 +86,29 @@ impl State {
 
         changes
     }
+}
+
+fn describe_mirror_changes(before: &AppSettings, after: &AppSettings) -> Vec<Message> {
+    let old = &before.registries;
+    let new = &after.registries;
+    let mirrors = [
+        ("pypi", &old.pypi, &new.pypi),
+        ("npm", &old.npm, &new.npm),
+        ("composer", &old.composer, &new.composer),
+        ("debian", &old.debian, &new.debian),
+    ];
+
+    let mut changes = Vec::new();
+    for (manager, old_url, new_url) in mirrors {
+        if old_url == new_url {
+            continue;
+        }
+        changes.push(match new_url {
+            Some(url) => message::set_mirror(manager, without_login(url)),
+            None => message::remove_mirror(manager),
+        });
+    }
+    changes
 }
 
 fn describe_relay(mail: &MailRelay) -> Vec<Message> {

@@ -39,7 +39,7 @@ const FAILURES_MIN: u32 = 2;
 /// generous, because the peer may probe more slowly than this node.
 const SILENT_ROUNDS_MIN: u32 = 4 * SEND_EVERY;
 /// Timeout of a local probe, which does not leave the server.
-const ARRIVES_WITHIN: Duration = Duration::from_millis(300);
+const LOCAL_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Default)]
 pub(super) struct Firewall {
@@ -59,6 +59,7 @@ struct Silence {
 }
 
 impl Firewall {
+    /// Runs one probe round on the node with the address `own`. Returns the paths that were last found blocked.
     pub(super) fn probe(&mut self, round: &ProbeRound, own: IpAddr, shared: &Shared) -> Vec<Blocked> {
         let (predecessors, successors) = neighbours(round, own);
         let expected = if round.is_current { predecessors } else { BTreeSet::new() };
@@ -77,6 +78,7 @@ impl Firewall {
         self.blocked.clone()
     }
 
+    /// Counts one more silent round for each expected peer, then resets the counts of the probes that arrived.
     fn receive(&mut self, own: IpAddr, expected: &BTreeSet<IpAddr>) {
         self.silences.retain(|peer, _| expected.contains(peer));
         if self.receiver.is_none() && !expected.is_empty() {
@@ -100,23 +102,17 @@ impl Firewall {
         }
     }
 
-    /// Runs the local probes. A probe that cannot be sent proves nothing about a firewall, and neither does a
-    /// resolver that answers no queries at all.
+    /// Runs the local probes from the first router that has a namespace here, and counts consecutive failures.
     fn probe_locally(&mut self, round: &ProbeRound, shared: &Shared) {
         let mut routed = round.order.routers.iter().filter(|(_, router)| router.lan.is_none());
-        let lost = routed.find_map(|(router, _)| {
-            let resolver = (names::transit_address(*router, End::Node), RESOLVER_PORT).into();
-            let resolves = || dnsmasq::answers(Ipv4Addr::UNSPECIFIED.into(), resolver, ARRIVES_WITHIN).ok();
-            let probes = || (is_forwarded(*router).ok(), resolves());
-            let (forwarded, resolved) = shared.namespace(*router)?.run(probes).ok()?;
-            Some((forwarded == Some(false), resolved == Some(false) && resolves() == Some(true)))
-        });
+        let lost = routed.find_map(|(router, _)| probe_from_router(*router, shared)).unwrap_or_default();
 
-        let (forwarding, resolver) = lost.unwrap_or_default();
-        self.forwarding_failures = if forwarding { self.forwarding_failures.saturating_add(1) } else { 0 };
-        self.resolver_failures = if resolver { self.resolver_failures.saturating_add(1) } else { 0 };
+        self.forwarding_failures =
+            if lost.forwarding { self.forwarding_failures.saturating_add(1) } else { 0 };
+        self.resolver_failures = if lost.resolver { self.resolver_failures.saturating_add(1) } else { 0 };
     }
 
+    /// The paths whose probes have failed for long enough. A local path also needs a chain that may be the cause.
     fn verdicts(&self) -> Vec<Blocked> {
         let mut blocked = Vec::new();
         if self.forwarding_failures >= FAILURES_MIN
@@ -141,24 +137,53 @@ impl Firewall {
     }
 }
 
+/// Which of the local probes were sent and did not arrive.
+#[derive(Default)]
+struct LostProbes {
+    forwarding: bool,
+    resolver: bool,
+}
+
+/// Runs the local probes in a router's namespace. Returns `None` if the namespace cannot be entered.
+///
+/// A probe that cannot be sent proves nothing about a firewall, and neither does a resolver that answers no
+/// queries at all.
+fn probe_from_router(router: NetNumber, shared: &Shared) -> Option<LostProbes> {
+    let resolver = (names::transit_address(router, End::Node), RESOLVER_PORT).into();
+    let resolves = || dnsmasq::answers(Ipv4Addr::UNSPECIFIED.into(), resolver, LOCAL_PROBE_TIMEOUT).ok();
+    let probes = || (is_forwarded(router).ok(), resolves());
+    let (forwarded, resolved_in_router) = shared.namespace(router)?.run(probes).ok()?;
+
+    Some(LostProbes {
+        forwarding: forwarded == Some(false),
+        // The second query runs outside the router's namespace, to check that the resolver answers at all.
+        resolver: resolved_in_router == Some(false) && resolves() == Some(true),
+    })
+}
+
 /// This node's predecessors and successors in the probe rings. The nodes that have ports behind the same router form one ring.
 fn neighbours(round: &ProbeRound, own: IpAddr) -> (BTreeSet<IpAddr>, BTreeSet<IpAddr>) {
     let mut predecessors = BTreeSet::new();
     let mut successors = BTreeSet::new();
     for router in round.order.routers.values().filter(|router| router.lan.is_none()) {
-        if router.segments.values().any(|segment| !segment.here.is_empty()) {
-            let others =
-                router.segments.values().flat_map(|segment| &segment.elsewhere).map(|port| port.node);
-            let ring: BTreeSet<IpAddr> =
-                others.filter(|node| *node != own && round.peers.contains(node)).collect();
-            predecessors.extend(ring.range(..own).next_back().or(ring.last()));
-            successors.extend(ring.range(own..).next().or(ring.first()));
+        let has_local_ports = router.segments.values().any(|segment| !segment.here.is_empty());
+        if !has_local_ports {
+            continue;
         }
+
+        let others = router.segments.values().flat_map(|segment| &segment.elsewhere).map(|port| port.node);
+        let ring: BTreeSet<IpAddr> =
+            others.filter(|node| *node != own && round.peers.contains(node)).collect();
+        // The ring is ordered by address, and wraps around at both ends.
+        predecessors.extend(ring.range(..own).next_back().or(ring.last()));
+        successors.extend(ring.range(own..).next().or(ring.first()));
     }
 
     (predecessors, successors)
 }
 
+/// Sends a small probe and one as large as a guest's largest frame, so that the peer can tell a blocked path from
+/// one that drops only large packets.
 fn send_through_tunnel(round: &ProbeRound, own: IpAddr, peer: IpAddr) -> io::Result<()> {
     const ETHERNET_HEADER: usize = 14;
     let socket = UdpSocket::bind((own, 0))?;
@@ -174,7 +199,7 @@ fn is_forwarded(router: NetNumber) -> io::Result<bool> {
     const ETHERTYPE_IPV4: [u8; 2] = [8, 0];
     let to = names::transit_address(router, End::Router);
     let receiver = UdpSocket::bind((to, PROBE_PORT))?;
-    receiver.set_read_timeout(Some(ARRIVES_WITHIN))?;
+    receiver.set_read_timeout(Some(LOCAL_PROBE_TIMEOUT))?;
     let [node_mac, router_mac] = [End::Node, End::Router].map(|end| names::transit_mac(router, end));
 
     // As the source, use the transit link's next address, which is unused.
@@ -204,23 +229,31 @@ fn foreign_chain(hook: &str) -> Option<String> {
     let listing = tools::run("nft", &["-j", "list", "chains"], "").unwrap_or_default();
     let listing: Value = serde_json::from_str(&listing).unwrap_or_default();
     let chains = listing["nftables"].as_array().into_iter().flatten().map(|entry| &entry["chain"]);
-    let chains =
-        chains.filter(|chain| chain["hook"] == hook && chain["type"] == "filter" && chain["table"] != "scp");
-
-    // `false` sorts first: prefer a chain that drops, then one for IPv4, then one whose priority is not negative.
-    let chain = chains.filter(|chain| chain["family"] != "bridge").min_by_key(|chain| {
-        (
-            chain["policy"] != "drop",
-            chain["family"] == "ip6",
-            chain["prio"].as_i64().is_some_and(|prio| prio < 0),
-        )
+    let filters = chains.filter(|chain| {
+        chain["hook"] == hook
+            && chain["type"] == "filter"
+            && chain["table"] != "scp"
+            && chain["family"] != "bridge"
     });
 
-    let name = chain
-        .map(|chain| ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or("?")).join(" "));
-    if chain.is_some_and(|chain| chain["policy"] == "drop") { name } else { legacy_chain(hook).or(name) }
+    let drops = |chain: &Value| chain["policy"] == "drop";
+    let name_of =
+        |chain: &Value| ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or("?")).join(" ");
+
+    // `false` sorts first: prefer a chain that drops, then one for IPv4, then one whose priority is not negative.
+    let likeliest = filters.min_by_key(|chain| {
+        let is_ipv6 = chain["family"] == "ip6";
+        let has_negative_priority = chain["prio"].as_i64().is_some_and(|prio| prio < 0);
+        (!drops(chain), is_ipv6, has_negative_priority)
+    });
+
+    match likeliest {
+        Some(chain) if drops(chain) => Some(name_of(chain)),
+        _ => legacy_chain(hook).or(likeliest.map(name_of)),
+    }
 }
 
+/// Returns the chain of iptables-legacy at a hook, unless it is empty and accepts everything.
 fn legacy_chain(hook: &str) -> Option<String> {
     // Check that the table is loaded first, because listing it would load it.
     fs::read_to_string("/proc/thread-self/net/ip_tables_names")

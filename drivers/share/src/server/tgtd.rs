@@ -1,7 +1,8 @@
-//! tgtd's command line, and `share-iscsi-setup`, which configures a tgtd that has just started.
+//! Starts and configures tgtd, the iSCSI target daemon.
 //!
-//! It sends the requests of `tgtadm` itself, because `tgtadm` takes a password only on its command line. It is a process of its
-//! own, because tgtd accepts requests only from the user that it runs as.
+//! The helper `share-iscsi-setup` configures a tgtd that has just started.
+//! It sends the requests of `tgtadm` itself, because `tgtadm` takes a password only on its command line. It is a
+//! process of its own, because tgtd accepts requests only from the user that it runs as.
 
 use std::{
     io::{self, Read, Write},
@@ -33,6 +34,12 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 const NO_WRITE_CACHE: &str = "8:0:18:0x10:0:0xff:0xff:0:0:0xff:0xff:0xff:0xff:0x80:0x14:0:0:0:0:0:0";
 /// Size of `struct tgtadm_req` on 64-bit machines.
 const HEADER_BYTES: usize = 120;
+/// The ID of a tgtd's only target.
+const TARGET_ID: i32 = 1;
+/// The target ID of a request that concerns no target.
+const NO_TARGET: i32 = -1;
+/// The logical unit number of a request that concerns no logical unit.
+const NO_LUN: u64 = u64::MAX;
 
 /// Returns the user id for an export's tgtd. It is derived from the export's pid, so no two running targets
 /// share a user.
@@ -50,6 +57,7 @@ pub fn become_user(id: u32) -> io::Result<()> {
     Ok(set_thread_res_uid(user, user, user)?)
 }
 
+/// What is needed to run the tgtd of one volume. It is also the argument of the helper process.
 #[derive(Serialize, Deserialize)]
 pub struct Setup {
     pub volume: ResourceId,
@@ -64,16 +72,17 @@ impl Setup {
     /// a write of the next session.
     pub fn command_line(&self) -> Vec<String> {
         let user = self.user;
-        let rest = format!(
+        let unprivileged_tgtd = format!(
             "setpriv --reuid={user} --regid={user} --clear-groups --no-new-privs --bounding-set=-all \
              tgtd --foreground --nr_iothreads 1 --iscsi portal=0.0.0.0:{ISCSI_PORT},nop_interval=10,nop_count=6"
         );
 
         let socket = format!("TGT_IPC_SOCKET={}/s", self.control.display());
-        let first = ["env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", &socket];
-        first.into_iter().chain(rest.split(' ')).map(str::to_owned).collect()
+        let clean_env = ["env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", &socket];
+        clean_env.into_iter().chain(unprivileged_tgtd.split(' ')).map(str::to_owned).collect()
     }
 
+    /// Configures the started tgtd through the helper process, which executes [`run`].
     pub async fn configure(&self, program: &Path, password: &str) -> io::Result<()> {
         let mut command = tokio::process::Command::from(own_command(program, COMMAND, self)?);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
@@ -100,10 +109,12 @@ impl Setup {
         }
     }
 
-    /// Waits until tgtd listens.
+    /// Waits until tgtd listens, for up to half of the time that the helper has.
     fn connect(&self) -> io::Result<UnixStream> {
+        // tgtd appends its control port, 0, to the path in `TGT_IPC_SOCKET`.
         let socket = self.control.join("s.0");
-        for _ in 0..START_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() / 2 {
+        let attempts = START_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() / 2;
+        for _ in 0..attempts {
             match UnixStream::connect(&socket) {
                 Ok(stream) => return Ok(stream),
                 Err(_) => std::thread::park_timeout(POLL_INTERVAL),
@@ -117,8 +128,9 @@ impl Setup {
 /// Encodes a request: its header, and the parameters with a final zero byte.
 fn encode_request(object: Object, operation: Operation, parameters: &str) -> Vec<u8> {
     let length = HEADER_BYTES + parameters.len() + 1;
-    let target: i32 = if (object, operation) == (Object::Account, Operation::New) { -1 } else { 1 };
-    let lun = if object == Object::LogicalUnit { u64::from(EXPORTED_LUN) } else { u64::MAX };
+    let creates_account = object == Object::Account && operation == Operation::New;
+    let target = if creates_account { NO_TARGET } else { TARGET_ID };
+    let lun = if object == Object::LogicalUnit { u64::from(EXPORTED_LUN) } else { NO_LUN };
 
     // The offsets are those of `mode`, `op`, `lld`, `len`, `tid` and `lun` in `struct tgtadm_req`.
     let mut request = vec![0; length];
@@ -133,6 +145,7 @@ fn encode_request(object: Object, operation: Operation, parameters: &str) -> Vec
     request
 }
 
+/// What a request acts on. The values are tgtd's, for the field `mode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Object {
     Target = 1,
@@ -140,6 +153,7 @@ enum Object {
     Account = 7,
 }
 
+/// What a request does. The values are tgtd's, for the field `op`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation {
     New = 0,

@@ -87,6 +87,7 @@ impl Range {
     }
 }
 
+/// An I/O operation on a volume or a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Command {
     Read(Range),
@@ -115,6 +116,7 @@ impl Command {
         }
     }
 
+    /// The range that the command modifies, if any.
     fn changes(self) -> Option<Range> {
         match self {
             Self::Write(range) | Self::Zero(range) => Some(range),
@@ -126,6 +128,7 @@ impl Command {
 /// An error number of `errno.h`, as reported to the guest.
 pub type Errno = u32;
 
+/// An instruction from the [`Core`] to its caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Send the command to the replica, with the request id `ticket`. A write takes its data from all or part
@@ -178,6 +181,7 @@ impl From<&EnsureHead> for HeadConfig {
     }
 }
 
+/// One replica's entry in a [`HeadConfig`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Copied {
     /// The epoch of the replica's placement. A different epoch means a different replica.
@@ -192,6 +196,7 @@ pub struct Copied {
 pub struct Core {
     /// The head's node. Reads prefer its local replica.
     me: NodeId,
+    /// The revision of the last [`HeadConfig`] applied; 0 before the first.
     revision: u64,
     replicas: BTreeMap<NodeId, Replica>,
     /// Requests in progress, and writes that are not flushed yet.
@@ -203,17 +208,21 @@ pub struct Core {
     /// A logical clock that advances with every response and every flush, and so shows which writes a flush
     /// covers.
     moment: u64,
+    /// The counter from which tickets are issued.
     next: Ticket,
     /// Total size of the writes that are not flushed yet.
     unflushed_bytes: u64,
     /// Flushes in progress.
     flushes: BTreeSet<Ticket>,
+    /// Ranges that are being copied from one replica to another.
     copies: BTreeMap<Ticket, Copy>,
     /// Partial writes that are being resent to a reconnected replica, each with the request id of the original write.
     replays: BTreeMap<Ticket, (Ticket, Command)>,
     marking: Marking,
     requirement: witness::Requirement,
+    /// Whether the flush that opens the volume has been issued. It stays set afterwards.
     is_opening: bool,
+    /// Whether the volume is open, so that a guest can use it.
     is_ready: bool,
     actions: Vec<Action>,
 }
@@ -248,8 +257,8 @@ impl Core {
 
     /// The sync status to report to the city.
     pub fn sync(&self) -> HeadSync {
-        let of = |is: fn(&Replica) -> bool| -> BTreeSet<NodeId> {
-            self.replicas.iter().filter(|(_, replica)| is(replica)).map(|(node, _)| *node).collect()
+        let nodes_where = |predicate: fn(&Replica) -> bool| -> BTreeSet<NodeId> {
+            self.replicas.iter().filter(|(_, replica)| predicate(replica)).map(|(node, _)| *node).collect()
         };
 
         HeadSync {
@@ -257,13 +266,13 @@ impl Core {
             is_ready: self.is_ready,
             // The caller fills this in, because only the code that serves the guest knows the size.
             size_mib: 0,
-            lost: of(|replica| {
-                let counts = replica.role == Role::InSync || replica.is_in_sync_by_order;
-                counts && !(replica.role == Role::InSync && replica.is_connected)
+            lost: nodes_where(|replica| {
+                if replica.role == Role::InSync { !replica.is_connected } else { replica.is_in_sync_by_order }
             }),
-            level: of(|replica| replica.role == Role::InSync && !replica.is_in_sync_by_order),
+            // These have finished their resync, and the city has not recorded that yet.
+            level: nodes_where(|replica| replica.role == Role::InSync && !replica.is_in_sync_by_order),
             mark: self.lowest_mark(),
-            refused: of(|replica| replica.evidence.is_refused && replica.is_in_sync_by_order),
+            refused: nodes_where(|replica| replica.evidence.is_refused && replica.is_in_sync_by_order),
         }
     }
 
@@ -280,6 +289,18 @@ impl Core {
         }
         self.revision = order.revision;
 
+        self.remove_former_replicas(order);
+        self.add_or_update_replicas(order);
+
+        self.admit();
+        self.open();
+        // Reroute reads, because a read of damaged data may be waiting for a replica that is now stale.
+        self.reroute();
+        self.review();
+    }
+
+    /// Removes the replicas that the configuration no longer lists, or lists with another epoch.
+    fn remove_former_replicas(&mut self, order: &HeadConfig) {
         let is_same = |node: &NodeId, replica: &Replica| {
             order.replicas.get(node).is_some_and(|copied| copied.epoch == replica.epoch)
         };
@@ -296,30 +317,23 @@ impl Core {
                 request.forget(node);
             }
         }
+    }
 
-        for (node, copied) in &order.replicas {
-            let is_demoted = match self.replicas.get_mut(node) {
-                Some(replica) => {
-                    replica.is_in_sync_by_order = copied.is_in_sync;
-                    replica.evidence.is_away = copied.is_away;
-                    replica.role == Role::InSync && !copied.is_in_sync
-                }
-                None => {
-                    self.replicas.insert(*node, Replica::new(copied, order.required));
-                    false
-                }
+    /// Adds the configuration's new replicas, and demotes those that it no longer lists as in sync.
+    fn add_or_update_replicas(&mut self, order: &HeadConfig) {
+        for (node, config) in &order.replicas {
+            let Some(replica) = self.replicas.get_mut(node) else {
+                self.replicas.insert(*node, Replica::new(config, order.required));
+                continue;
             };
+            replica.is_in_sync_by_order = config.is_in_sync;
+            replica.evidence.is_away = config.is_away;
 
+            let is_demoted = replica.role == Role::InSync && !config.is_in_sync;
             if is_demoted && !scp_mutant::on("demotion-ignored") {
                 self.demote(*node);
             }
         }
-
-        self.admit();
-        self.open();
-        // Reroute reads, because a read of damaged data may be waiting for a replica that is now stale.
-        self.reroute();
-        self.review();
     }
 
     /// Opens the volume once every in-sync replica has been connected, which fences older heads. The previous
@@ -396,16 +410,13 @@ impl Core {
         let Some(at) = replica.sent.iter().position(|sent| *sent == ticket) else { return };
         replica.sent.swap_remove(at);
 
+        // The response is to a replayed write, a step of a copy, or an ordinary request.
         if result.is_ok() && self.replays.remove(&ticket).is_some() {
             replica.owed.remove(&ticket);
             if replica.owed.is_empty() {
                 self.replayed(node);
             }
-            self.pump(node);
-            return self.advance();
-        }
-
-        if let Some(copy) = self.copies.get(&ticket) {
+        } else if let Some(copy) = self.copies.get(&ticket) {
             let is_source = copy.source == Some(node);
             match result {
                 Ok(()) => self.copied(ticket),

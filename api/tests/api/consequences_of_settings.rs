@@ -264,3 +264,33 @@ async fn a_volume_names_what_cannot_be_undone() {
     ];
     check(&city, cases).await;
 }
+
+#[tokio::test]
+async fn a_dry_run_confirms_no_guess_at_a_secret_of_the_city() {
+    let changes = |secret: &str| {
+        let oauth = json!({ "token_url": "https://login.example/token", "client_id": "town", "client_secret": secret });
+        let acme = "https://ca.example/directory";
+        [
+            json!({ "mail_relay": format!("smtps://town:{secret}@mail.example"), "mail_sender": "it@town.example" }),
+            json!({ "mail_relay": "smtps://town@mail.example", "mail_oauth": oauth }),
+            json!({ "registries": { "npm": format!("https://{secret}@npm.example/") } }),
+            json!({ "outbound_proxy": { "url": "http://proxy.example:3128", "login": format!("town:{secret}") } }),
+            json!({ "acme_directory": acme, "acme_eab_id": "town", "acme_eab_key": secret }),
+            json!({ "acme_dns_server": "ns.example", "acme_dns_key": format!("hmac-sha256:town:{secret}") }),
+        ]
+    };
+
+    let city = FakeCity::new().await;
+    let guess = async |user: &str, body: &Value| {
+        let requests = json!([{ "method": "PATCH", "path": "/v1/app-settings", "body": body }]);
+        let result = city.post(user, "/v1/dry-run", json!({ "requests": requests })).await.ok();
+        (result["consequences"].clone(), result["refusal"]["code"].clone())
+    };
+    for (right, wrong) in changes("cmlnaHQx").into_iter().zip(changes("d3Jvbmcx")) {
+        patch(&city, "admin", "/v1/app-settings", right.clone()).await;
+        assert_eq!(guess("admin", &right).await.1, Value::Null, "{right}");
+        for user in ["admin", "operator"] {
+            assert_eq!(guess(user, &right).await, guess(user, &wrong).await, "{user}: {right}");
+        }
+    }
+}

@@ -13,7 +13,7 @@ use scp_api_core::{
 use scp_backend::requests::LimitAuthority;
 use scp_model::{
     Command, ImageId, Kind, Name, ResourceKey, Subject, Text,
-    app::settings::{AddedRoot, AppSettings, MailRelay},
+    app::settings::{AddedRoot, AppSettings, MailRelay, Registries},
     command::{ChangeResource, CreateResource},
     login_url::LoginUrl,
     network::spec::ExternalNetwork,
@@ -114,6 +114,9 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
     set_sources(&mut settings, &body, &mut invalid);
     invalid.finish()?;
 
+    if call.is_dry_run() {
+        mask_given_secrets(&mut settings, &body);
+    }
     if !call.state.reroutings(call.state.app_settings(), &settings).is_empty() {
         call.may(Action::AppSourceManage, Scope::City)?;
     }
@@ -132,6 +135,43 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
 
     call.commit(command).await?;
     call.one(Subject::Resource(KEY), &view::app_settings(&call.state))
+}
+
+/// Replaces the secrets that the request gives, so that a dry run answers a right guess like a wrong one.
+fn mask_given_secrets(settings: &mut AppSettings, body: &v1::AppSettingsChange) {
+    let mut secrets: Vec<&mut String> = Vec::new();
+    if let Some(relay) = &mut settings.mail {
+        if body.mail_relay.is_some() {
+            relay.url = LoginUrl::read(&relay.url).masked_password();
+        }
+        if body.mail_oauth.is_some() {
+            secrets.extend(relay.oauth.as_mut().map(|oauth| &mut oauth.client_secret));
+        }
+    }
+
+    if body.outbound_proxy.as_ref().is_some_and(|proxy| proxy.login.is_some()) {
+        secrets.extend(settings.outbound_proxy.as_mut().and_then(|proxy| proxy.login.as_mut()));
+    }
+
+    if let Some(acme) = &mut settings.acme {
+        if body.acme_eab_key.is_some() {
+            secrets.extend(acme.external_account.as_mut().map(|key| &mut key.secret));
+        }
+        if body.acme_dns_key.is_some() {
+            secrets.extend(acme.dns.as_mut().map(|dns| &mut dns.key.secret));
+        }
+    }
+
+    for secret in secrets {
+        "***".clone_into(secret);
+    }
+
+    let Registries { pypi, npm, composer, debian: _ } = &mut settings.registries;
+    for (manager, registry) in [("pypi", pypi), ("npm", npm), ("composer", composer)] {
+        if body.registries.contains_key(manager) {
+            *registry = registry.as_deref().map(|url| LoginUrl::read(url).masked_login());
+        }
+    }
 }
 
 fn set_address(state: &State, settings: &mut AppSettings, text: &str) -> Result<(), Text> {

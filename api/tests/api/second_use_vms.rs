@@ -136,6 +136,27 @@ async fn a_trace_reaches_only_an_open_share_in_a_joined_network() {
 }
 
 #[tokio::test]
+async fn a_trace_reaches_a_private_load_balancer_at_its_port_and_from_its_sources() {
+    let city = FakeCity::new().await;
+    city.vm("web").await;
+    let settings = json!({ "member_port": 389 });
+    let body =
+        json!({ "name": "ldap", "protocol": "tcp", "network": "default", "port": 389, "settings": settings });
+    let balancer = city.post("member", "/v1/load-balancers", body).await.ok();
+
+    let to = balancer["address"].as_str().expect("an address");
+    let is_allowed = async |packet: &str| {
+        let target = format!("/v1/network-trace?from=web&to={to}&packet={packet}");
+        city.get("member", &target).await.ok()["is_allowed"] == true
+    };
+    assert!(is_allowed("tcp:389").await);
+    assert!(!is_allowed("tcp:636").await);
+
+    patch(&city, "/v1/load-balancers/ldap", json!({ "allow": ["198.51.100.0/24"] })).await.ok();
+    assert!(!is_allowed("tcp:389").await);
+}
+
+#[tokio::test]
 async fn rules_for_one_vm_go_into_one_group_that_follows_a_rename() {
     let city = FakeCity::new().await;
     city.vm("web").await;

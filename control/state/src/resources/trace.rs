@@ -16,7 +16,11 @@ use scp_model::{
     },
     node::Node,
     resource::Resource,
-    volume::{NFS_PORT, Volume},
+    site::LoadBalancer,
+    volume::{
+        NFS_PORT, Volume,
+        iscsi::{ISCSI_PORT, IscsiExport},
+    },
 };
 
 use crate::State;
@@ -39,7 +43,7 @@ pub enum Trace {
     /// The packet goes to the perimeter rules of the sender's server. `step` is the rule that decides; if
     /// `None`, the packet leaves the city.
     Perimeter { router: ResourceId, step: Option<Step>, node: Option<NodeId> },
-    /// The sender's own router answers: as gateway, DNS server, metadata server, database proxy or share.
+    /// The sender's own router answers: as gateway, DNS or metadata server, or for a service such as a database.
     Router,
     /// A rule of that security group admits the packet, on that node.
     Allowed { group: ResourceId, rule: Rule, node: Option<NodeId> },
@@ -197,7 +201,11 @@ impl State {
             return Trace::Routed(route);
         }
         if is_inside {
-            let is_answered = self.router_answers(own, to, payload);
+            let is_forwarded = own.zip(local).is_some_and(|(subnet, (_, port))| {
+                self.balancer_accepts(port, (subnet.network, to), payload)
+                    || self.portal_accepts(from, (subnet.network, to), payload)
+            });
+            let is_answered = is_forwarded || self.router_answers(own, to, payload);
             return if is_answered { Trace::Router } else { Trace::NoWay(NoWay::Vacant) };
         }
         let IpAddr::V4(to) = to else { return Trace::NoWay(NoWay::Ipv6) };
@@ -348,6 +356,31 @@ impl State {
             }
             Payload::Udp(_) | Payload::Other => false,
         }
+    }
+
+    /// Whether a private load balancer listens at this address of a network, and admits the sender.
+    fn balancer_accepts(&self, sender: &Port, to: (ResourceId, IpAddr), payload: Payload) -> bool {
+        let Some(from) = sender.addresses.iter().find(|address| address.is_ipv4()) else { return false };
+        self.each::<LoadBalancer>().any(|(_, balancer)| {
+            let address = balancer.private_address().map(|(network, address)| (network, IpAddr::V4(address)));
+            let listens = address == Some(to)
+                && matches!(payload, Payload::Tcp(port) if balancer.private_port() == Some(port));
+
+            let vip_port = balancer.vip_port().and_then(|id| self.spec_of::<Port>(id));
+            let is_disabled = vip_port.is_some_and(|port| self.is_port_disabled(port));
+            let sources = balancer.sources.as_ref();
+            let admits = sources.is_none_or(|ranges| ranges.iter().any(|range| range.contains(*from)));
+            listens && admits && !is_disabled
+        })
+    }
+
+    /// Whether an iSCSI export listens at this address of a network. It does so only on its volume's server.
+    fn portal_accepts(&self, from: VmId, to: (ResourceId, IpAddr), payload: Payload) -> bool {
+        let Some(node) = self.node_of(from) else { return false };
+        matches!(payload, Payload::Tcp(ISCSI_PORT))
+            && self
+                .each::<IscsiExport>()
+                .any(|(_, export)| export.inner() == Some(to) && self.server_of(export.volume) == Some(node))
     }
 
     fn trace_inside(&self, from: VmId, to: VmId, payload: Payload) -> Trace {

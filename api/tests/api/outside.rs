@@ -78,6 +78,7 @@ async fn a_copy_in_another_city_is_listed_keeps_its_class_and_blocks_a_stricter_
     assert!(outside(&asked, "stranger", "").await.is_empty());
     let refused = asked.put("admin", RULES, rules("personal:eea")).await.problem("data_forbidden");
     assert!(refused["detail"].to_string().contains("transferred to the city braga"), "{refused}");
+    assert!(refused["remedy"].to_string().contains("Have that city erase it"), "{refused}");
 
     asked.cluster.advance_ms(1000);
     asked.post("admin", "/v1/where/erasures", json!({ "copies": [copy.number] })).await.ok();

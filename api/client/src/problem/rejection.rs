@@ -3,7 +3,10 @@
 
 use scp_model::{
     Rejection, Subject, Text,
-    compliance::approval::{ApprovalNeed, Guarded},
+    compliance::{
+        approval::{ApprovalNeed, Guarded},
+        outside::CopyPlace,
+    },
     message::Message,
     rejection::{QuotaResource, RejectionKind},
 };
@@ -53,7 +56,7 @@ impl From<Rejection> for Problem {
             Rejection::DataForbidden { .. } => Problem::new(Code::DataForbidden, detail).remedy(
                 texts::see_project_policy_which_administrator().colon(&"scpctl project policy PROJECT"),
             ),
-            Rejection::DataMisplaced { .. } => misplaced(detail),
+            Rejection::DataMisplaced { first, .. } => misplaced(detail, &first),
             Rejection::DiskNeeded { volume, is_faulty, .. } => {
                 let first = if is_faulty {
                     "Bring the disk back."
@@ -109,10 +112,10 @@ fn unapproved(detail: Text, need: &ApprovalNeed) -> Problem {
     Problem { messages, ..Problem::new(Code::ApprovalNeeded, detail).remedy(remedy) }
 }
 
-fn misplaced(detail: Text) -> Problem {
-    let remedy = if detail.contains("transferred to the city") {
+fn misplaced(detail: Text, places: &str) -> Problem {
+    let remedy = if places.contains(CopyPlace::TRANSFERRED) {
         "Have that city erase it, then: scpctl where --confirm-erased NUMBER. With --move the policy waits for that."
-    } else if detail.contains("copied into the project") {
+    } else if places.contains(CopyPlace::COPIED) {
         "Keep that project's policy as strict as the owner's. Or erase its copies, then: scpctl where --confirm-erased NUMBER"
     } else {
         "Repeat it with --move, and the data is moved first."

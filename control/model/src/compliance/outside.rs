@@ -101,6 +101,11 @@ impl CopyContent {
 }
 
 impl CopyPlace {
+    /// How the descriptions of two places begin. [`crate::Rejection::DataMisplaced`] has only such descriptions,
+    /// and the API recognises the places by these words, also in a rejection from an older leader.
+    pub const TRANSFERRED: &str = "transferred to the city";
+    pub const COPIED: &str = "copied into the project";
+
     /// The server that has or had the copy.
     pub fn server(&self) -> Option<(NodeId, &Name)> {
         match self {
@@ -136,10 +141,10 @@ impl std::fmt::Display for CopyPlace {
             Self::FormerServer { name, .. } => write!(f, "left behind on the former server {name}"),
             Self::Server { name, .. } => write!(f, "left behind on {name}"),
             Self::Folder { name, path, .. } => write!(f, "left behind in {path} on {name}"),
-            Self::City { name } => write!(f, "transferred to the city {name}"),
+            Self::City { name } => write!(f, "{} {name}", Self::TRANSFERRED),
             Self::Project { name, usage: ProjectUse::Used, .. } => write!(f, "used by the project {name}"),
             Self::Project { name, usage: ProjectUse::Copied, .. } => {
-                write!(f, "copied into the project {name}, which needs as strict a policy")
+                write!(f, "{} {name}, which needs as strict a policy", Self::COPIED)
             }
             Self::Export { user } => write!(f, "exported by {user}"),
             Self::Target { name, .. } => write!(f, "backed up in the target {name}"),

@@ -137,15 +137,18 @@ function code(secret, ahead) {
   return String((digest.readUInt32BE(digest[19] & 15) & 0x7fffffff) % 1e6).padStart(6, "0");
 }
 
-/** On the page Account. Returns the secret. */
-export async function enrol(user) {
+const offersToTurnOff = (user) =>
+  user.main.getByRole("button", { name: "Turn off two-factor login", includeHidden: true });
+
+/** `success` is what the page shows afterwards; by default that of the page Account. Returns the secret. */
+export async function enrol(user, success = offersToTurnOff(user)) {
   await user.press("Turn on two-factor login");
   await user.dialog.getByRole("img", { name: "QR code" }).waitFor();
   const secret = await user.dialog.locator(".command code").first().textContent();
   await user.dialog.getByLabel("Current password").fill(PASSWORD);
   await user.dialog.getByLabel("Code from your authenticator app").fill(code(secret, 0));
   await user.page.keyboard.press("Enter");
-  await user.main.getByRole("button", { name: "Turn off two-factor login", includeHidden: true }).waitFor();
+  await success.waitFor();
   // The page has changed behind the dialog, and the codes have stayed.
   await user.dialog.getByText("Recovery codes").waitFor();
   await user.page.keyboard.press("Escape");

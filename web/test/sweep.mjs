@@ -87,6 +87,13 @@ async function trace(admin) {
   await admin.press("Trace");
   await admin.main.locator(".badge", { hasText: "Allowed" }).waitFor();
   await admin.inspect("networks-trace-result");
+  // The floating IP works without the router.
+  await admin.press("Disconnect from the router");
+  await admin.dialog
+    .getByText(/counter stays reachable at/)
+    .first()
+    .waitFor();
+  await admin.closeForm();
 }
 
 async function downloadSigned(admin) {

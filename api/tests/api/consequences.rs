@@ -116,9 +116,12 @@ async fn a_disconnected_subnet_names_what_stays_open() {
     assert_has(&lines, "leaves_open: VM web stays reachable at 192.0.2.9.");
     assert_has(&lines, "leaves_open: VM web can still open connections to the outside.");
 
+    let disconnect = json!({ "disconnect": ["default"] });
+    let lines = dry_run(&city, "member", "PATCH /v1/routers/default", disconnect.clone()).await;
+    assert_has(&lines, "leaves_open: VM web stays reachable at 192.0.2.9.");
+
     patch(&city, "member", "/v1/floating-ips/town", json!({})).await;
-    let lines =
-        dry_run(&city, "member", "PATCH /v1/routers/default", json!({ "disconnect": ["default"] })).await;
+    let lines = dry_run(&city, "member", "PATCH /v1/routers/default", disconnect).await;
     assert_has(&lines, "interrupts: Subnet ");
     assert!(!lines.concat().contains("leaves_open"), "{lines:#?}");
 }

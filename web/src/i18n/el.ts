@@ -707,8 +707,6 @@ export const catalog: Catalog = {
   Zone: "Ζώνη",
   "{name} (install on a blank disk)": "{name} (εγκατάσταση σε κενό δίσκο)",
   "{name} can be imported": "Το {name} μπορεί να εισαχθεί",
-  "{name} exists already, and gets a new release under that name.":
-    "Η εφαρμογή {name} υπάρχει ήδη και με αυτό το όνομα λαμβάνει νέα έκδοση.",
   "{name} in project {project}": "{name} στο έργο {project}",
   "{name} is compressed or contains sparse files. Unpack it, and choose its files.":
     "Το {name} είναι συμπιεσμένο ή περιέχει αραιά αρχεία. Αποσυμπιέστε το και επιλέξτε τα αρχεία του.",

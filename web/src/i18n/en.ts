@@ -634,7 +634,6 @@ export const messages = [
   "Zone",
   "{name} (install on a blank disk)",
   "{name} can be imported",
-  "{name} exists already, and gets a new release under that name.",
   "{name} in project {project}",
   "{name} is compressed or contains sparse files. Unpack it, and choose its files.",
   "{name} is compressed, split or too large for the console. Import the VM with: {command}",

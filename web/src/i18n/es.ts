@@ -705,8 +705,6 @@ export const catalog: Catalog = {
   Zone: "Zona",
   "{name} (install on a blank disk)": "{name} (instalar en un disco vacío)",
   "{name} can be imported": "{name} se puede importar",
-  "{name} exists already, and gets a new release under that name.":
-    "{name} ya existe y, con ese nombre, recibe una nueva versión.",
   "{name} in project {project}": "{name} en el proyecto {project}",
   "{name} is compressed or contains sparse files. Unpack it, and choose its files.":
     "{name} está comprimido o contiene archivos dispersos. Extráigalo y elija sus archivos.",

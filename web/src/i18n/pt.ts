@@ -705,8 +705,6 @@ export const catalog: Catalog = {
   Zone: "Zona",
   "{name} (install on a blank disk)": "{name} (instalar num disco vazio)",
   "{name} can be imported": "{name} pode ser importada",
-  "{name} exists already, and gets a new release under that name.":
-    "{name} já existe e, com esse nome, recebe uma nova versão.",
   "{name} in project {project}": "{name} no projeto {project}",
   "{name} is compressed or contains sparse files. Unpack it, and choose its files.":
     "{name} está comprimido ou contém ficheiros esparsos. Extraia-o e escolha os seus ficheiros.",

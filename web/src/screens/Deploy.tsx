@@ -1,6 +1,6 @@
 // Deploying an archive: upload, the advisor's findings, and the form that starts the rollout.
 import { useState } from "preact/hooks";
-import { type ApiError, asApiError, upload, url } from "../api/client";
+import { type ApiError, asApiError, call, upload, url } from "../api/client";
 import { useGet, useItems } from "../api/hooks";
 import type { Api, App, Reference } from "../api/types";
 import { fileArgument, inProject, option, readPairs, size } from "../forms/command";
@@ -67,6 +67,8 @@ interface Existing {
 const targetOf = ({ apps, chosen }: Existing, it: Values) => chosen ?? apps.find(({ name }) => name === it.name);
 
 const databaseOf = (existing: Existing, it: Values) => (targetOf(existing, it) ? it.next_database : it.database);
+
+const isEngine = (database?: string) => ENGINES.some(({ value }) => value === database);
 
 /** One field for a new application and one for a release, because their defaults differ. */
 function databaseFields(staged: Staged, existing: Existing) {
@@ -215,16 +217,23 @@ const deployFields = (staged: Staged, existing: Existing) => ({
   }),
 });
 
+/** A deployment unpacks its archive, and has no dry run. This is what the form knows of the push that it starts. */
+function pushToPreview(staged: Staged, existing: Existing, it: Values) {
+  const database = databaseOf(existing, it);
+  // The name of a new database is chosen only with the archive's settings.
+  const databases = database && !isEngine(database) ? [{ name: database }] : [];
+  const name = existing.chosen?.name ?? it.name;
+  return call("POST", "/v1/operations", {
+    push: { name, project: staged.project.id, databases, change: { package: staged.id } },
+  });
+}
+
 const deploy = (staged: Staged, existing: Existing) =>
   action(t("Deploy"), () => ({
     title: `${t("Deploy")}: ${staged.source.title}`,
     manual: "operating/applications",
     fields: deployFields(staged, existing),
-    // A deployment has no dry run.
-    warning(it) {
-      const name = targetOf(existing, it)?.name;
-      return name && t("{name} exists already, and gets a new release under that name.", { name });
-    },
+    preview: (it) => pushToPreview(staged, existing, it),
     command: (it) => [
       ["app", "push", staged.source.words, option("--name", existing.chosen?.name ?? it.name)],
       option("--db", databaseOf(existing, it)),
@@ -248,7 +257,7 @@ const deploy = (staged: Staged, existing: Existing) =>
         replaces: (it.replace ? targetOf(existing, it) : existing.chosen)?.id,
         take_over: it.take_over ? it.take_over === "true" : undefined,
         database: databaseOf(existing, it) || undefined,
-        new_database: ENGINES.some(({ value }) => value === databaseOf(existing, it)),
+        new_database: isEngine(databaseOf(existing, it)),
         packaged_dump: it.packaged_dump || undefined,
         replace_data: !!it.replace_data,
         database_user: it.database_user || undefined,

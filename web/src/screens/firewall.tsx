@@ -174,7 +174,15 @@ function floatingIpActions(ip: FloatingIp) {
         command: ({ vm }) => on("floating-ip attach", ip, vm),
         requests: ({ vm }) => change({ vm }),
       })),
-    !!ip.vm &&
+    !ip.forwards?.length &&
+      action(t("Attach to a port"), () => ({
+        title: `${t("Attach to a port")}: ${ip.address}`,
+        fields: { port: objectField(t("Port"), "/v1/ports", ip.project?.id) },
+        // `floating-ip attach` takes only a VM.
+        command: () => false,
+        requests: ({ port }) => change({ port }),
+      })),
+    !!(ip.vm || ip.port) &&
       action(t("Detach"), () => ({
         title: `${t("Detach")}: ${ip.address}`,
         command: () => on("floating-ip detach", ip),

@@ -150,6 +150,15 @@ function share(image: Api["Image"]) {
   });
 }
 
+const copyOut = (image: Api["Image"]) =>
+  !!image.in_replicas &&
+  action(t("Copy it out of its volume's replicas"), () => ({
+    title: `${t("Copy it out of its volume's replicas")}: ${image.name}`,
+    manual: "operating/volumes",
+    command: () => on("image set", image, "--standalone"),
+    requests: () => call("PATCH", `/v1/images/${image.id}/settings`, { standalone: true } satisfies Api["ImageChange"]),
+  }));
+
 const storedSize = (it: Api["Image"]) => (it.in_replicas ? (it.snapshot_mib ?? 0) * 2 ** 20 : it.size_bytes);
 
 export const images = screenOf<Api["Image"]>({
@@ -162,7 +171,7 @@ export const images = screenOf<Api["Image"]>({
   create: uploadImage,
   actions: (it) =>
     (it.visibility === "public" ? may.operate() : may.change(it))
-      ? [edit(it), it.visibility !== "public" && share(it), !it.protected && deletion(IMAGES, it)]
+      ? [edit(it), it.visibility !== "public" && share(it), copyOut(it), !it.protected && deletion(IMAGES, it)]
       : [],
   columns: () => [
     [t("Size"), (it) => bytes(storedSize(it)), storedSize],

@@ -11,7 +11,7 @@ import { t } from "../i18n";
 import { ListPanel, removing, useMatching } from "../ui/Panel";
 import { Codes, Link, Links } from "../ui/parts";
 import { trafficFields, trafficOf } from "./firewall-rules";
-import { editPort } from "./ports";
+import { attachOrDetach, editPort } from "./ports";
 
 type Subnet = Api["SubnetResource"];
 type Router = Api["RouterResource"];
@@ -46,6 +46,19 @@ const subnetActions = (subnet: Subnet) => [
   removing(subnet.range, on("subnet delete", subnet), call("DELETE", `/v1/subnets/${subnet.id}`)),
 ];
 
+function subnetRouting(subnet: Subnet, router: Router) {
+  const isConnected = router.subnets?.some((it) => it.id === subnet.id);
+  const label = isConnected ? t("Disconnect from the router") : t("Connect to a router");
+  const change: Api["RouterChange"] = isConnected
+    ? { disconnect_subnets: [subnet.id] }
+    : { connect_subnets: [{ subnet: subnet.id }] };
+  return action(label, () => ({
+    title: `${label}: ${subnet.range}`,
+    command: () => on(isConnected ? "router disconnect" : "router connect", router, option("--subnet", subnet.name)),
+    requests: () => call("PATCH", `/v1/routers/${router.id}`, change),
+  }));
+}
+
 const routerActions = (router: Router) => [
   editing<Router, Api["RouterSettings"] & { way_out: boolean }>(t("Edit"), {
     title: `${t("Router")}: ${router.name}`,
@@ -79,12 +92,13 @@ const Ports = ({ item }: { item: Network }) => (
       [t("Addresses"), (it) => <Codes of={it.addresses} />],
       [t("Shared addresses"), (it) => <Codes of={it.settings?.address_pairs ?? []} />],
     ]}
-    rowActions={may.change(item) && ((it) => [editPort(it)])}
+    rowActions={may.change(item) && ((it) => [editPort(it), attachOrDetach(it)])}
   />
 );
 
 function Subnets({ item }: { item: Network }) {
   const project = item.project?.id;
+  const router = useGet<Router>(!!item.router && `/v1/routers/${item.router.id}`).data;
   const add = action(t("Add a subnet"), () => ({
     title: `${t("Add a subnet")}: ${item.name}`,
     fields: { name: nameField(), range: { label: t("Address range"), placeholder: "10.21.0.0/24" } },
@@ -108,7 +122,9 @@ function Subnets({ item }: { item: Network }) {
         [t("Gateway"), (it) => <code>{it.gateway}</code>],
         [t("DNS server"), (it) => it.settings?.dns_servers?.join(", ") || t("Automatic")],
       ]}
-      rowActions={may.change(item) && subnetActions}
+      rowActions={
+        may.change(item) && ((it) => [...subnetActions(it), !!item.router && !!router && subnetRouting(it, router)])
+      }
     />
   );
 }

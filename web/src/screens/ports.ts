@@ -3,7 +3,7 @@ import { call } from "../api/client";
 import type { Api } from "../api/types";
 import { on } from "../forms/command";
 import { editing, setting } from "../forms/edit";
-import { advanced, objectField, readRows, rowsField } from "../forms/model";
+import { action, advanced, objectField, readRows, rowsField } from "../forms/model";
 import { listField, switchField } from "../forms/settings";
 import { t } from "../i18n";
 
@@ -52,3 +52,20 @@ export const editPort = (port: Port) =>
     requests: ({ security_groups, ...settings }) =>
       call("PATCH", `/v1/ports/${port.id}`, { security_groups, settings } satisfies Api["PortChange"]),
   });
+
+export function attachOrDetach(port: Port) {
+  const setVm = (vm: string) => call("PATCH", `/v1/ports/${port.id}`, { vm } satisfies Api["PortChange"]);
+  if (port.vm) {
+    return action(t("Detach"), () => ({
+      title: `${t("Detach")}: ${port.name}`,
+      command: () => on("port detach", port),
+      requests: () => setVm(""),
+    }));
+  }
+  return action(t("Attach to a VM"), () => ({
+    title: `${t("Attach to a VM")}: ${port.name}`,
+    fields: { vm: objectField(t("VM"), "/v1/vms", port.project?.id) },
+    command: ({ vm }) => on("port attach", port, vm),
+    requests: ({ vm }) => setVm(vm),
+  }));
+}

@@ -42,8 +42,9 @@ async function typedNameDecides(admin) {
   const access = admin.dialog.getByLabel("Who may open it");
   await access.waitFor();
   await admin.fill({ Name: "shop" });
-  await admin.dialog.getByText("shop exists already").waitFor();
   await admin.dialog.locator("[name=replace]:invalid").waitFor();
+  await admin.dialog.locator("[name=replace]").check();
+  await admin.dialog.getByText("shop exists already").waitFor();
   assert.equal(await admin.dialog.getByLabel("Database", { exact: true }).inputValue(), "");
   assert.equal(await access.count(), 0);
   await admin.closeForm();

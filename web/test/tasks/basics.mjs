@@ -103,7 +103,10 @@ async function restoreFromTrash(admin) {
   await admin.submit("Create a volume", { Name: "minutes", "Size (GiB)": "0.125" });
   await admin.submit("Delete");
   await assert.rejects(scpctl("volume show minutes"));
+  await shell("scpctl share create agendas --size 128MiB --wait; scpctl share delete agendas --yes");
   await admin.go("#/trash");
+  await admin.row("agendas").getByRole("cell", { name: "Share", exact: true }).waitFor();
+  await admin.submit("Delete permanently", {}, admin.row("agendas"));
   await admin.submit("Restore", {}, admin.row("minutes"));
   await openObject(admin, "volumes", "minutes");
   await admin.badge("Ready");
@@ -122,9 +125,33 @@ async function addPeople(admin) {
   await shows("project show library", (it) => it.quota.vms === 7);
 }
 
+/** A server that is off fails neither the audit log's check nor a maintenance. Ends on the overview. */
+async function seeServerOff(admin, server) {
+  await admin.go("#/audit");
+  await admin.submit("Check its integrity");
+  await admin.dialog
+    .getByRole("row")
+    .filter({ hasText: server })
+    .locator(".badge", { hasText: "Not checked" })
+    .waitFor();
+  await admin.dialog.getByRole("button", { name: "Close" }).click();
+
+  await shell("scpctl maintenance start --for 2h");
+  try {
+    await admin.go("#/servers");
+    await admin.row(server).getByText("In maintenance").waitFor();
+    await admin.go("#/");
+    await admin.main.locator(".incident h2", { hasText: `In maintenance: ${server}` }).waitFor();
+  } finally {
+    await shell("scpctl maintenance end");
+  }
+}
+
 async function seeFailure(admin) {
   try {
-    await journey.loseQuorum(admin, await journey.watchServerDie(admin));
+    const lost = await journey.watchServerDie(admin);
+    await seeServerOff(admin, lost);
+    await journey.loseQuorum(admin, lost);
   } finally {
     for (const server of ["n2", "n3"]) await power(server, "on");
   }

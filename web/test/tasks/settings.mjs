@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { cpSync } from "node:fs";
 import { PASSWORD, scpctl, settings, shell, until } from "../city.mjs";
+import { enrol } from "../everyday.mjs";
 import { openObject } from "../journey.mjs";
 import { visit } from "../visitor.mjs";
 
@@ -197,6 +198,39 @@ async function manageProject(admin, browser) {
   }
 }
 
+async function enrolOnDemand(operator) {
+  await operator.logIn("nuno", PASSWORD);
+  await operator.go("#/audit");
+  await operator.main.getByRole("table", { name: "Audit log" }).waitFor();
+
+  await operator.go("#/");
+  operator.expected = ["403"];
+  await shell("scpctl settings set --require-second-factor true");
+  const demand = operator.main.getByText("Turn it on to continue.");
+  await demand.waitFor();
+  await enrol(operator, operator.main.getByText("Two-factor login is on."));
+  assert.equal(await demand.count(), 0);
+  await operator.press("Continue");
+  await operator.page.locator(".shell h1").waitFor();
+}
+
+/** An operator reads the audit log, and then has the overview open when the city begins to require a second factor. */
+async function requireSecondFactor(admin, browser) {
+  await open(admin, "General");
+  await admin.press("Change the settings");
+  await admin.fill({ "Require two-factor login": true });
+  await admin.dialog.getByText(/you have no second factor/i).waitFor();
+  await admin.closeForm();
+
+  admin.expected = ["403"];
+  await shell(`echo '${PASSWORD}' | scpctl user create nuno --city operator --password-file -`);
+  try {
+    await visit(browser, "operator", "had to enrol a second factor", enrolOnDemand);
+  } finally {
+    await shell("scpctl settings set --require-second-factor false; scpctl user delete nuno");
+  }
+}
+
 async function setPolicy(admin) {
   await openObject(admin, "projects", "library");
   await admin.tab("Data policy");
@@ -233,6 +267,7 @@ export const tasks = [
   { name: "connect-directory", run: connectDirectory },
   { name: "edit-user", needs: ["add-people"], run: editUser },
   { name: "manage-project", run: manageProject },
+  { name: "require-second-factor", isCheck: true, run: requireSecondFactor },
   { name: "set-data-policy", needs: ["add-people"], run: setPolicy },
   { name: "city-maintenance", run: planMaintenance },
 ];

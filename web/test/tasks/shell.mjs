@@ -104,10 +104,15 @@ async function cancelUpload(admin) {
 }
 
 async function filterAudit(admin) {
+  // These reads fill more than a page.
+  await shell("for _ in $(seq 51); do scpctl vm log counter >/dev/null; done");
   await admin.go("#/audit");
+  await admin.press("Next");
+  await admin.main.getByText("Page 2", { exact: true }).waitFor();
   await admin.main.getByLabel("Search", { exact: true }).fill("counter");
   await admin.page.keyboard.press("Enter");
   await admin.settle();
+  assert.equal(await admin.main.getByText("Page 2", { exact: true }).count(), 0);
   // The creation can be on an older page, because each read of the VM's console log is an entry too.
   const rows = admin.main.locator("tbody tr");
   await rows.filter({ hasText: "vm counter" }).first().waitFor();

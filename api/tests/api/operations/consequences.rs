@@ -72,10 +72,13 @@ async fn a_push_names_the_database_that_it_replaces_and_its_rule_for_staff() {
     let binding = |name: &str| json!({ "push": { "name": "shop", "databases": [{ "name": name, "engine": "mysql" }], "change": {} } });
     let staff =
         json!({ "push": { "name": "shop", "change": { "staff_only": { "networks": ["10.0.0.0/8"] } } } });
+    // The console previews a deployment with a package that is not stored yet.
+    let package = json!({ "push": { "name": "shop", "change": { "package": "staged" } } });
     let variable = json!({ "env": { "A": "1" } });
     let cases = [
         (start, binding("other"), "interrupts: Application shop loses its access to database ledger."),
         (start, binding("ledger"), "changes: Application shop gets a new release."),
+        (start, package, "alters: Application shop exists already."),
         (start, staff, "interrupts: Application shop no longer admits every client from 0.0.0.0/0."),
         ("PATCH /v1/apps/wiki", variable, "interrupts: Application wiki restarts."),
     ];

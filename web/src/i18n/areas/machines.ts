@@ -18,6 +18,12 @@ export const texts = {
     "Esta VM está bloqueada. No se puede modificar hasta que se desbloquee.",
     "Αυτή η VM είναι κλειδωμένη. Δεν μπορεί να αλλάξει μέχρι να ξεκλειδωθεί.",
   ],
+  "Copy it out of its volume's replicas": [
+    "Copiá-la para fora das réplicas do seu volume",
+    "Copiarla fuera de las réplicas de su volumen",
+    "Αντιγραφή εκτός των αντιγράφων του τόμου της",
+  ],
+  "Attach to a port": ["Ligar a uma porta", "Conectar a un puerto", "Σύνδεση σε θύρα"],
   Pause: ["Pausar", "Pausar", "Παύση"],
   Lock: ["Bloquear", "Bloquear", "Κλείδωμα"],
   "Shared addresses": ["Endereços partilhados", "Direcciones compartidas", "Κοινόχρηστες διευθύνσεις"],

@@ -36,7 +36,10 @@ impl Unusable {
 
 impl From<Problem> for Unusable {
     fn from(problem: Problem) -> Self {
-        Self { why: problem.detail, remedy: problem.remedy }
+        match problem.invalid.into_iter().next() {
+            Some(field) => Self { why: field.why, remedy: field.remedy },
+            None => Self { why: problem.detail, remedy: problem.remedy },
+        }
     }
 }
 

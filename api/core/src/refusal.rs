@@ -12,6 +12,7 @@ use scp_model::{
     ImageId, Kind, Name, ProjectId, Rejection, ResourceKey, Subject, Text,
     app::App,
     message,
+    network::spec::Router,
     rejection::QuotaResource,
     resource::{Of, Resource, Spec},
     vm::VmPhase,
@@ -88,9 +89,11 @@ impl Call {
                 let users = state
                     .users_of(*key)
                     .filter(|user| user.key() != *key && user.spec.kind() != Kind::Subnet);
-                let users =
-                    self.named(users.map(user_subject).collect()).unwrap_or_else(|| by.clone().into());
-                with_name(state, *subject, rejection).remedy(texts::delete_or_detach_first(&users))
+                let users: BTreeSet<Subject> = users.map(user_subject).collect();
+                let remedy = disconnection(state, *key, &users).unwrap_or_else(|| {
+                    texts::delete_or_detach_first(&self.named(users).unwrap_or_else(|| by.clone().into()))
+                });
+                with_name(state, *subject, rejection).remedy(remedy)
             }
             Rejection::InUse { subject: subject @ Subject::Project(project), by } if self.sees(*subject) => {
                 let users = self.named(contents(state, *project)).unwrap_or_else(|| by.clone().into());
@@ -259,6 +262,18 @@ fn title(state: &State, subject: Subject) -> Option<Text> {
         _ => subject.kind(),
     };
     Some(titled(kind, state.name_of(subject)?))
+}
+
+/// The remedy for a network that only its router uses. Other networks may need that router.
+fn disconnection(state: &State, network: ResourceKey, users: &BTreeSet<Subject>) -> Option<Text> {
+    let Some(&Subject::Resource(router)) = users.first() else { return None };
+    if network.kind != Kind::Network || router.kind != Kind::Router || users.len() > 1 {
+        return None;
+    }
+
+    let spec = state.spec_of::<Router>(router.id)?;
+    let command = format!("scpctl router disconnect {} {}", router.id, network.id);
+    spec.networks.contains(&network.id).then(|| texts::disconnect_from_router_first().colon(&command))
 }
 
 /// The object that users know a resource by: a VM's port stands for the VM.

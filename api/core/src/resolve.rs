@@ -174,8 +174,10 @@ impl Call {
                 let project = self.state.tenancy.projects.get(&only);
                 project.ok_or_else(|| Problem::not_found("project", &only.to_string()))
             }
-            [] => Err(Problem::new(Code::Invalid, "is needed: you may do this in no project so far")),
-            [_, _, ..] => Err(Problem::new(Code::Invalid, "is needed: you may do this in several projects")),
+            [] => Err(Problem::invalid_field("project", "is needed: you may do this in no project so far")),
+            [_, _, ..] => {
+                Err(Problem::invalid_field("project", "is needed: you may do this in several projects"))
+            }
         }
     }
 

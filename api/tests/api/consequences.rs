@@ -117,8 +117,9 @@ async fn a_disconnected_subnet_names_what_stays_open() {
     assert_has(&lines, "leaves_open: VM web can still open connections to the outside.");
 
     let disconnect = json!({ "disconnect": ["default"] });
-    let lines = dry_run(&city, "member", "PATCH /v1/routers/default", disconnect.clone()).await;
-    assert_has(&lines, "leaves_open: VM web stays reachable at 192.0.2.9.");
+    let refused =
+        city.by("member", Method::PATCH, "/v1/routers/default").json(disconnect.clone()).send().await;
+    assert!(refused.json().to_string().contains("would stay open to the outside"), "{}", refused.json());
 
     patch(&city, "member", "/v1/floating-ips/town", json!({})).await;
     let lines = dry_run(&city, "member", "PATCH /v1/routers/default", disconnect).await;

@@ -251,6 +251,7 @@ async fn a_database_names_the_sessions_and_guarantees_that_end() {
 async fn a_volume_names_what_cannot_be_undone() {
     let city = FakeCity::new().await;
     report(&city, Report::AppSupport(AppSupport { serves_shares: true, ..AppSupport::default() }));
+    crate::disks::deal_secret(&city);
     city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 256, "encrypted": false }))
         .await
         .ok();

@@ -55,8 +55,8 @@ async fn an_administrator_adds_an_unused_disk_and_sees_it_with_all_others() {
     missing.problem("not_found");
 }
 
-/// Meets the requirements of iSCSI exports: tgt on the node, and a secret for the city.
-pub fn allow_exports(city: &FakeCity) {
+/// Gives the city a secret for encryption.
+pub fn deal_secret(city: &FakeCity) {
     let dealing = Dealing {
         generation: 1,
         check: Digest([1; 32]),
@@ -70,7 +70,11 @@ pub fn allow_exports(city: &FakeCity) {
     std::sync::Arc::make_mut(&mut city.cluster.state.lock().expect("no panic").keys)
         .dealing
         .get_or_insert(dealing);
+}
 
+/// Meets the requirements of iSCSI exports: tgt on the node, and a secret for the city.
+pub fn allow_exports(city: &FakeCity) {
+    deal_secret(city);
     let (node, support) = (city.cluster.node(), AppSupport { serves_iscsi: true, ..AppSupport::default() });
     let reports = vec![Report::AppSupport(support)];
     city.cluster

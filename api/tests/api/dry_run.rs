@@ -228,16 +228,16 @@ fn random_request(dice: &mut Dice) -> Value {
         4 | 5 if kind == "volume" => {
             ("PATCH", format!("{object}{query}"), json!({ "size_mib": dice.pick(&[5, 20, 30]) }))
         }
-        4 | 5 if kind == "user" => ("PATCH", object, json!({ "enabled": dice.pick(&[true, false]) })),
+        4..=6 if kind == "user" => ("PATCH", object, json!({ "enabled": dice.pick(&[true, false]) })),
         4..=6 => {
             ("PATCH", format!("{object}{query}"), json!({ "labels": { "team": dice.pick(&["a", "b"]) } }))
         }
-        7 => {
+        7 if KINDS[..TRASHED_KINDS].contains(&(kind, collection)) => {
             let body = json!({ "protected": dice.pick(&[true, false, false]) });
             ("PUT", format!("{object}/protection{query}"), body)
         }
         8 if !is_of_city => ("DELETE", format!("{object}{query}&purge=true"), Value::Null),
-        8..=10 => ("DELETE", format!("{object}{query}"), Value::Null),
+        7..=10 => ("DELETE", format!("{object}{query}"), Value::Null),
         11 | 12 => ("POST", format!("/v1/trash/{name}/restore"), json!({})),
         _ => ("DELETE", format!("/v1/trash/{name}"), Value::Null),
     };
@@ -305,6 +305,7 @@ fn announced(result: &Value) -> Effects {
         let object = &consequence["object"];
         let kind = object["kind"].as_str().unwrap_or_default().replace([' ', '-'], "_");
         let effect = consequence["effect"].as_str().expect("an effect");
+        let effect = if effect == "alters" { "changes" } else { effect };
         if is_followed(&kind, object) && ["deletes", "trashes", "creates", "changes"].contains(&effect) {
             let known = effects.entry(id_of(object)).or_insert_with(|| effect.to_owned());
             assert_eq!(known.as_str(), effect, "an object has two fates: {result}");

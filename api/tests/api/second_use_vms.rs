@@ -244,8 +244,34 @@ async fn a_volume_lists_its_own_snapshots_and_is_reverted_to_one() {
     assert_eq!(names(&city, &format!("{data}/snapshots")).await, ["monday-data", "tuesday"]);
 
     patch(&city, &data, json!({ "vm": "" })).await.ok();
-    let reverted = patch(&city, &data, json!({ "image": tuesday, "revert": true, "purge": true })).await.ok();
+    let revert = json!({ "image": tuesday, "revert": true, "purge": true });
+    let lines = crate::consequences::dry_run(&city, "member", &format!("PATCH {data}"), revert.clone()).await;
+    crate::consequences::assert_has(&lines, "replaces: The contents of volume data are replaced");
+
+    let reverted = patch(&city, &data, revert).await.ok();
     assert_eq!(reverted["image"]["name"], "tuesday");
+}
+
+#[tokio::test]
+async fn a_network_on_a_router_is_disconnected_instead_of_the_router_being_deleted() {
+    let city = FakeCity::new().await;
+    city.post("member", "/v1/networks", json!({ "name": "back", "project": "default" })).await.ok();
+    let router = json!({ "name": "edge", "project": "default", "networks": ["back"] });
+    city.post("member", "/v1/routers", router).await.ok();
+
+    let refusal = city.delete("member", "/v1/networks/back").await.json();
+    assert!(
+        refusal["remedy"].as_str().is_some_and(|it| it.contains("scpctl router disconnect")),
+        "{refusal}"
+    );
+}
+
+#[tokio::test]
+async fn a_missing_project_is_refused_at_its_field() {
+    let city = FakeCity::new().await;
+    let push = json!({ "push": { "name": "shop" } });
+    assert_eq!(city.post("admin", "/v1/operations", push).await.invalid(), ["project"]);
+    assert_eq!(city.post("admin", "/v1/networks", json!({ "name": "back" })).await.invalid(), ["project"]);
 }
 
 #[tokio::test]

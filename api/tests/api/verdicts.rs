@@ -6,9 +6,10 @@ use scp_model::{Report, app::settings::AppSupport};
 use serde_json::{Value, json};
 
 use crate::{
-    apps::report,
+    apps::{go_live, push, report},
     city::FakeCity,
     services::{run_vm, set_probes, shop},
+    status::three,
 };
 
 /// Returns an object's verdict, after checking that its list has the same.
@@ -49,12 +50,14 @@ async fn an_application_and_its_database_are_down_wherever_they_are_shown() {
     assert_is_down_as_in_status(&city, "databases", "ledger").await;
 
     let unasked = city.get("member", "/v1/apps/shop").await.ok();
-    assert_eq!((&unasked["phase"], &unasked["verdict"]), (&json!("running"), &Value::Null));
+    assert_eq!((&unasked["name"], &unasked["verdict"]), (&json!("shop"), &Value::Null));
 }
 
 #[tokio::test]
 async fn a_stopped_application_deploys_its_release_only_at_its_start() {
-    let (city, _) = shop().await;
+    let (city, _) = three().await;
+    push(&city, "member", "shop", json!({})).await.ok();
+    go_live(&city);
     let change =
         async |body: Value| city.by("member", Method::PATCH, "/v1/apps/shop").json(body).send().await;
     change(json!({ "env": { "A": "1" } })).await.ok();
@@ -72,6 +75,8 @@ async fn a_vm_shows_its_failure_its_pending_size_and_its_pause() {
     set_probes(&city, |_| Some(Outcome::Failed("a disk is full".into())));
     assert_is_down_as_in_status(&city, "vms", "web").await;
 
+    let resources = json!({ "vcpus": 2, "memory_mib": 1024, "disk_mib": 2048 });
+    city.post("admin", "/v1/flavors", json!({ "name": "medium", "resources": resources })).await.ok();
     city.by("member", Method::PATCH, "/v1/vms/web").json(json!({ "flavor": "medium" })).send().await.ok();
     assert_eq!(verdict(&city, "vms", "web").await["pending"], json!(["size_at_start"]));
 

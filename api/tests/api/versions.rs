@@ -34,7 +34,7 @@ const FORMS: &str = r#"
     vms/web                         | PATCH = | {"name":"web","labels":{"a":"1"}} | {"labels":{"b":"2"}}
     volumes/archive                 | PATCH = | {"size_mib":10} | {"labels":{"b":"2"}}
     volumes/archive                 | PUT volumes/archive/protection | {"protected":true}
-    load-balancers/front            | PATCH = | {"allow":["10.0.0.0/8"]} | {"labels":{"b":"2"}}
+    load-balancers/front            | PATCH = | {"member_port":8080} | {"labels":{"b":"2"}}
 "#;
 
 async fn furnished() -> FakeCity {

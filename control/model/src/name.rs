@@ -23,12 +23,12 @@ pub const NAME_BYTES_MAX: usize = 63;
 /// names, when one entry changes.
 #[derive(Clone, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Name(Storage);
+pub struct Name(Text);
 
 /// A name's storage: inline if it is short, and otherwise in a shared allocation. Each string therefore has
 /// exactly one representation.
 #[derive(Clone)]
-enum Storage {
+enum Text {
     Short {
         length: u8,
         /// ASCII text, padded with zeros.
@@ -71,22 +71,22 @@ impl Name {
             return Err(NameError::Edge);
         }
 
-        Ok(Self(Storage::of(text)))
+        Ok(Self(Text::of(text)))
     }
 
     #[inline]
     pub fn as_str(&self) -> &str {
         match &self.0 {
-            Storage::Short { .. } => str::from_utf8(self.as_bytes()).expect("a name is ASCII"),
-            Storage::Shared(text) => text,
+            Text::Short { .. } => str::from_utf8(self.as_bytes()).expect("a name is ASCII"),
+            Text::Shared(text) => text,
         }
     }
 
     #[inline]
     fn as_bytes(&self) -> &[u8] {
         match &self.0 {
-            Storage::Short { length, bytes } => &bytes[..usize::from(*length)],
-            Storage::Shared(text) => text.as_bytes(),
+            Text::Short { length, bytes } => &bytes[..usize::from(*length)],
+            Text::Shared(text) => text.as_bytes(),
         }
     }
 
@@ -114,7 +114,7 @@ fn has_alphanumeric_ends(text: &str) -> bool {
     text.starts_with(is_alphanumeric) && text.ends_with(is_alphanumeric)
 }
 
-impl Storage {
+impl Text {
     fn of(text: String) -> Self {
         if text.len() > SHORT_BYTES_MAX {
             return Self::Shared(text.into());
@@ -133,7 +133,7 @@ impl Ord for Name {
         match (&self.0, &other.0) {
             // Comparing the zero-padded arrays gives string order: names contain no zero bytes, so a name
             // sorts before any longer name that starts with it.
-            (Storage::Short { bytes, .. }, Storage::Short { bytes: others, .. }) => {
+            (Text::Short { bytes, .. }, Text::Short { bytes: others, .. }) => {
                 sort_key(bytes).cmp(&sort_key(others))
             }
             _ => self.as_bytes().cmp(other.as_bytes()),

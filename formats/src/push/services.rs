@@ -170,6 +170,12 @@ impl<'a> Owner<'a> {
             .to_owned()
     }
 
+    /// The database that a dump or another option means if the settings state none: the only bound one.
+    pub fn only_database(&self) -> Option<crate::Database> {
+        let [bound] = self.bound else { return None };
+        Some(crate::Database { name: bound.database.name.parse().ok(), ..Default::default() })
+    }
+
     /// The databases that the settings state, each with a name.
     pub fn databases(&self, stated: &[crate::Database]) -> Vec<WantedDatabase> {
         let wanted = stated.iter().enumerate().map(|(at, database)| {

@@ -44,7 +44,7 @@ async function typedNameDecides(admin) {
   await admin.fill({ Name: "shop" });
   await admin.dialog.locator("[name=replace]:invalid").waitFor();
   await admin.dialog.locator("[name=replace]").check();
-  await admin.dialog.getByText("shop exists already").waitFor();
+  await admin.dialog.getByText("replaces the code of application shop").waitFor();
   assert.equal(await admin.dialog.getByLabel("Database", { exact: true }).inputValue(), "");
   assert.equal(await access.count(), 0);
   await admin.closeForm();

@@ -20,6 +20,7 @@ scp_model::catalogue! {
     vm_boots_from_goes_with() = "The VM boots from it, and it goes with the VM";
     unmount_in_guest_then() = "Unmount it in the guest, then";
     delete_or_detach_first(users) = "Delete or detach these first: {users}";
+    disconnect_from_router_first() = "Disconnect it from its router first";
     unbind_first() = "Unbind it first";
     delete_volumes_or_files_or_ask(project, command) = "Delete volumes, or files such as images and old packages (scpctl project files {project}), or ask an administrator for a larger quota: {command}";
     purge_trash_or_ask_for_quota(project, command) = "Deleted objects keep their packages and images. Purge them (scpctl trash list --project {project}; scpctl trash purge NAME), or ask an administrator for a larger quota: {command}";

@@ -100,7 +100,7 @@ scp_model::catalogue! {
     would_import_dump(object) = "the dump can replace existing tables of {object}";
 
     would_release(object) = "{object} gets a new release";
-    would_replace_package(object) = "{object} exists already. Another package replaces its code, and gets its variables and data";
+    would_replace_package(object) = "another package replaces the code of {object}, and gets its variables and data";
     would_lose_release(object, number) = "{object} can no longer be rolled back to release {number}";
     would_roll_back_data(object) = "{object} returns to its earlier files and databases. The newer data stays in a snapshot and in the former databases";
     would_return_without_data(object) = "{object} returns without a database or share that was deleted for good";

@@ -34,7 +34,13 @@ async fn a_restore_names_the_newer_database_in_the_trash() {
     back_up(&city.cluster);
     city.delete("member", "/v1/databases/ledger").await.ok();
 
-    let lines = dry_run(&city, "member", RESTORE, json!({ "kind": "database", "name": "ledger" })).await;
+    let lines = dry_run(
+        &city,
+        "member",
+        RESTORE,
+        json!({ "kind": "database", "name": "ledger", "to": "2999-01-01T00:00:00Z" }),
+    )
+    .await;
     assert_has(&lines, "replaces: Older data takes the name of database ledger, whose newer data");
 
     let copy = json!({ "kind": "database", "name": "ledger", "as": "old" });
@@ -69,16 +75,16 @@ async fn a_push_names_the_database_that_it_replaces_and_its_rule_for_staff() {
     push(&city, "member", "wiki", json!({ "persistent_share": "files" })).await.ok();
 
     let start = "POST /v1/operations";
-    let binding = |name: &str| json!({ "push": { "name": "shop", "databases": [{ "name": name, "engine": "mysql" }], "change": {} } });
-    let staff =
-        json!({ "push": { "name": "shop", "change": { "staff_only": { "networks": ["10.0.0.0/8"] } } } });
+    let binding = |name: &str| json!({ "push": { "name": "shop", "project": "default", "databases": [{ "name": name, "engine": "mysql" }], "change": {} } });
+    let staff = json!({ "push": { "name": "shop", "project": "default", "change": { "staff_only": { "networks": ["10.0.0.0/8"] } } } });
     // The console previews a deployment with a package that is not stored yet.
-    let package = json!({ "push": { "name": "shop", "change": { "package": "staged" } } });
+    let package =
+        json!({ "push": { "name": "shop", "project": "default", "change": { "package": "staged" } } });
     let variable = json!({ "env": { "A": "1" } });
     let cases = [
         (start, binding("other"), "interrupts: Application shop loses its access to database ledger."),
         (start, binding("ledger"), "changes: Application shop gets a new release."),
-        (start, package, "alters: Application shop exists already."),
+        (start, package, "alters: Another package replaces the code of application shop,"),
         (start, staff, "interrupts: Application shop no longer admits every client from 0.0.0.0/0."),
         ("PATCH /v1/apps/wiki", variable, "interrupts: Application wiki restarts."),
     ];

@@ -56,12 +56,7 @@ pub(crate) async fn change_egress(
 }
 
 fn project(call: &Call, query: &v1::OneQuery) -> Result<ProjectId, Problem> {
-    let found = call.project_for(Action::ProjectRead, query.project.as_deref());
-    let named = |problem: Problem| match query.project {
-        Some(_) => problem,
-        None => Problem::invalid_field("project", problem.detail),
-    };
-    Ok(found.map_err(named)?.id)
+    Ok(call.project_for(Action::ProjectRead, query.project.as_deref())?.id)
 }
 
 fn allowances(field: &str, rules: &[v1::EgressRule], invalid: &mut Invalid) -> BTreeSet<Allowance> {

@@ -62,6 +62,8 @@ pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
         let object = out.object(subject);
         let (effect, text) = match (Existence::of(out.before, subject), Existence::of(out.after, subject)) {
             (Absent, Absent) | (Trashed { .. }, Trashed { .. }) => continue,
+            // The sentence about the replaced contents has this snapshot, whose name differs in each run.
+            (Absent, Live) if holds_former_contents(out.after, subject) => continue,
             (Absent, Live) => (Effect::Creates, texts::would_create(&object)),
             (Trashed { .. }, Live) => (Effect::Creates, texts::would_return(&object)),
             (Trashed { .. }, Absent) => (Effect::Deletes, texts::would_delete(&object)),
@@ -83,6 +85,12 @@ pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
     }
 }
 
+fn holds_former_contents(state: &State, subject: Subject) -> bool {
+    let Subject::Image(id) = subject else { return false };
+    let source = state.compute.images.get(&id).and_then(|image| image.source);
+    source.is_some_and(|source| state.former_contents(source.volume).any(|image| image.id == id))
+}
+
 /// The VM whose entry in the trash holds this deleted port, security group or floating IP.
 fn restored_with(out: &Report<'_>, subject: Subject) -> Option<VmId> {
     let Subject::Resource(key) = subject else { return None };
@@ -95,7 +103,8 @@ fn restored_with(out: &Report<'_>, subject: Subject) -> Option<VmId> {
 pub(super) fn report_other_changes(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
     for &subject in differing {
         let object = out.object(subject);
-        if out.stays(subject) && !out.has(Effect::Changes, &object) {
+        let precise = [Effect::Replaces, Effect::Alters, Effect::Changes];
+        if out.stays(subject) && !precise.into_iter().any(|effect| out.has(effect, &object)) {
             let text = if subject == Subject::City {
                 texts::would_change_city()
             } else {

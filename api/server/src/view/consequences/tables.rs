@@ -115,7 +115,7 @@ pub(super) fn differing(before: &State, after: &State) -> BTreeSet<Subject> {
     in_residency(&before.residency, residency, &mut found);
 
     for row in rows(&before.resources, resources).filter(|row| row.key.kind != Kind::AppSettings) {
-        if row.differs(|old, new| Resource { generation: new.generation, ..Resource::clone(old) } == **new) {
+        if row.differs(|old, new| has_same_settings(old, new)) {
             found.insert(Subject::Resource(*row.key));
             found.extend(row.old.into_iter().chain(row.new).map(|resource| resource.trash_subject()));
         }
@@ -141,6 +141,11 @@ pub(super) fn differing(before: &State, after: &State) -> BTreeSet<Subject> {
     }
 
     found
+}
+
+/// Each change of an application also notes it as the last user of its shares and databases.
+fn has_same_settings(old: &Resource, new: &Resource) -> bool {
+    Resource { generation: new.generation, last_app: new.last_app.clone(), ..old.clone() } == *new
 }
 
 fn in_tenancy(before: &TenancyTables, after: &TenancyTables, found: &mut BTreeSet<Subject>) {

@@ -48,7 +48,9 @@ pub(super) fn report(out: &mut Report<'_>) {
 
     for row in rows(&before.storage.volumes, &after.storage.volumes) {
         let Some((old, new)) = row.both() else { continue };
-        if old.fill.is_none() && new.fill.is_some_and(|fill| !fill.is_new) {
+        let starts_fill = old.fill.is_none() && new.fill.is_some_and(|fill| !fill.is_new);
+        let starts_revert = new.reverting.is_some() && new.reverting != old.reverting;
+        if starts_fill || starts_revert {
             report_replacement(out, *row.key);
         }
 

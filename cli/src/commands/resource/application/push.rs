@@ -229,12 +229,11 @@ impl Args {
 
         let mut stated = settings.databases.clone().unwrap_or_default();
         if has_flags && stated.is_empty() {
-            let [bound] = owner.bound else {
+            let Some(bound) = owner.only_database() else {
                 return Err(CliError::usage("there are options for a database, but no database is named")
                     .remedy("add --db mysql, --db postgres, or --db with the name of an existing one"));
             };
-            stated
-                .push(scp_formats::Database { name: bound.database.name.parse().ok(), ..Default::default() });
+            stated.push(bound);
         }
 
         let mut databases = Vec::new();

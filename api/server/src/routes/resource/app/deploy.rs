@@ -132,7 +132,13 @@ async fn plan(
         .map_err(|error| Problem::new(Code::NotFound, error.what).remedy(error.remedy))?;
 
     let mut owner = Owner::new(name, existing.as_ref(), Some(project.to_string()), &plan.program);
-    let wanted = owner.databases(plan.settings.databases.as_deref().unwrap_or_default());
+    let mut stated = plan.settings.databases.clone().unwrap_or_default();
+    let needs_database = body.dump.is_some() || body.packaged_dump.is_some() || body.database_user.is_some();
+    if needs_database && stated.is_empty() {
+        stated.extend(owner.only_database());
+    }
+
+    let wanted = owner.databases(&stated);
     let missing =
         wanted.iter().filter(|database| find::<Database>(&call.state, project, &database.name).is_none());
     if let Some(query) = owner.capacity_query(missing, plan.demand(name, before)) {

@@ -35,9 +35,11 @@ export function useLoad<T>(key: string | false, load: () => Promise<T>, freshnes
       setState({ key, data });
     };
     const fail = (error: ApiError) => {
-      // The banner covers a caller that ignores the error. That something is absent or forbidden from the start is an answer.
-      const { status } = error.problem;
-      const isAnswer = status === 404 || (loadedAt === undefined && status >= 400 && status < 500);
+      // The banner covers a caller that ignores the error. That something is absent or forbidden from the start is an
+      // answer, and so is the console's own refusal of a file.
+      const { status, code } = error.problem;
+      const isRefusal = (status >= 400 && status < 500) || (code === "console" && freshness === "once");
+      const isAnswer = status === 404 || (loadedAt === undefined && isRefusal);
       reportLoad(run, isAnswer ? undefined : { error, loadedAt });
       setState((old) => ({ ...(old.key === key && old), key, error }));
     };

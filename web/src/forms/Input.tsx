@@ -136,7 +136,8 @@ function Box({ name, field, values, onValue, shared }: Props & { shared: Shared 
         {...shared}
         type="checkbox"
         checked={value === "on"}
-        onChange={(it) => onValue(it.currentTarget.checked ? "on" : "")}
+        // The form renders between the events `input` and `change`, which would restore the old state.
+        onInput={(it) => onValue(it.currentTarget.checked ? "on" : "")}
       />
     );
   }
@@ -201,7 +202,7 @@ function Select({ name, field, values, onValue, shared }: Props & { shared: Shar
         {...shared}
         value={value}
         aria-busy={!isSettled && !error}
-        onChange={(it) => onValue(it.currentTarget.value)}
+        onInput={(it) => onValue(it.currentTarget.value)}
       >
         {choices.map((choice) => (
           <option key={choice.value} value={choice.value}>

@@ -110,10 +110,22 @@ async function restoreFromTrash(admin) {
   await admin.submit("Restore", {}, admin.row("minutes"));
   await openObject(admin, "volumes", "minutes");
   await admin.badge("Ready");
-  await admin.submit("Take a snapshot", { Name: "minutes-monday" });
-  await admin.row("minutes-monday").locator(".badge.good").waitFor();
-  await admin.submit("Revert", {}, admin.row("minutes-monday"));
-  // The replaced contents become a second snapshot.
+}
+
+async function revertOnPage(admin, list, name) {
+  await openObject(admin, list, name);
+  await admin.badge("Ready");
+  await admin.submit("Take a snapshot", { Name: `${name}-monday` });
+  await admin.row(`${name}-monday`).locator(".badge.good").waitFor();
+  await admin.submit("Revert", {}, admin.row(`${name}-monday`));
+}
+
+async function revertVolumeAndShare(admin) {
+  await shell("scpctl volume create plans --size 128MiB --wait; scpctl share create drafts --size 128MiB --wait");
+  await revertOnPage(admin, "volumes", "plans");
+  await shows("volume show plans", (it) => it.image?.name === "plans-monday");
+  await revertOnPage(admin, "shares", "drafts");
+  // The replaced contents become a second snapshot. The volume had none, because nothing has opened it.
   await admin.main.getByRole("button", { name: "Revert" }).nth(1).waitFor();
 }
 
@@ -172,6 +184,7 @@ export const tasks = [
   { name: "snapshot-and-revert", needs: ["second-vm"], run: snapshotAndRevert },
   { name: "resize-vm-and-disk", needs: ["second-vm"], run: resizeVm },
   { name: "restore-from-trash", run: restoreFromTrash },
+  { name: "revert-volume-and-share", run: revertVolumeAndShare },
   { name: "add-people", run: addPeople },
   { name: "see-failure", stage: "failures", needs: ["create-vm"], run: seeFailure },
 ].map((task) => ({ stage: "basics", ...task }));

@@ -342,6 +342,8 @@ export const takeSnapshot = (vm: Vm) =>
 export const deleteSnapshot = (vm: Vm, { name }: Api["VmSnapshot"]) =>
   destructive(t("Delete"), () => ({
     title: t("Delete {name}", { name }),
+    // The server names the snapshot's disks.
+    confirm: () => name,
     command: () => on("vm delete-snapshot", vm, name),
     requests: () => call("DELETE", `${pathOf(VMS, vm)}/snapshots/${name}`),
   }));

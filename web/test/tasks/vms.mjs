@@ -77,7 +77,7 @@ async function addCard(admin) {
   assert.equal(vm.name, "kiosk");
   await admin.submit("Edit", { "Shared addresses": "10.99.0.50" }, admin.row(mac));
   await admin.press("Edit", admin.row(mac));
-  assert.equal(await admin.dialog.getByLabel("Shared addresses").inputValue(), "10.99.0.50");
+  assert.equal(await admin.dialog.getByLabel("Shared addresses").inputValue(), "10.99.0.50/32");
   await admin.closeForm();
   await admin.submit("Remove", {}, admin.row(mac));
   await assert.rejects(scpctl("port show second"));
@@ -86,7 +86,7 @@ async function addCard(admin) {
 async function deleteSnapshot(admin) {
   await open(admin, "Snapshots");
   await admin.submit("Take a snapshot", { Name: "friday" });
-  await admin.submit("Delete", {}, admin.row("friday"));
+  await admin.submit("Delete", { "Type friday to confirm": "friday" }, admin.row("friday"));
   assert.doesNotMatch(await shell("scpctl vm snapshots kiosk; scpctl image list"), /friday/);
 }
 
@@ -111,8 +111,10 @@ async function powerOff(admin) {
   await admin.submit("Lock");
   await admin.main.getByText("This VM is locked.").waitFor();
   await admin.submit("Unlock");
-  await admin.submit("Resize", { Size: "small" });
-  await admin.main.getByText("from its next start: small").waitFor();
+  // The disk of `small` might not fit beside that of `ledger`.
+  await shell("scpctl flavor create roomy --vcpus 1 --memory 512MiB --disk 1GiB");
+  await admin.submit("Resize", { Size: "roomy" });
+  await admin.main.getByText("from its next start: roomy").waitFor();
   await admin.submit("Power off");
   await until("kiosk is off", async () => (await kiosk()).phase === "stopped");
 }

@@ -44,12 +44,13 @@ async function open(form) {
   const opened = await form.load?.();
   const user = {
     isDone: false,
+    seesConsequences: true,
     type: (name, value) => sleep(0, user.form.set(name)(value)),
     submit: () => user.form.submit(new Event("submit")).then(() => sleep(0)),
   };
   const onDone = () => Object.assign(user, { isDone: true });
-  const Probe = () =>
-    void Object.assign(user, { form: useSubmission(form, opened, { onDone, onFailure() {}, isOpen: () => true }) });
+  const listeners = { onDone, onFailure() {}, isOpen: () => true, showsConsequences: () => user.seesConsequences };
+  const Probe = () => void Object.assign(user, { form: useSubmission(form, opened, listeners) });
   render(h(Probe), { childNodes: [] });
   return user;
 }
@@ -83,6 +84,16 @@ test("a revert is sent, although each dry run gives its snapshot another time", 
   const api = mockApi(() => ({ consequences: [{ effect: "interrupts", text: kept() }] }));
   const user = await open(plain());
   while (!user.form.preview || user.form.isUnread) await sleep(20);
+  await user.submit();
+  assert.equal(api.sent.length, 1);
+});
+
+test("grave consequences that are out of view hold the first submission", async () => {
+  const api = mockApi(() => ({ consequences: [stops("a")] }));
+  const user = Object.assign(await open(plain()), { seesConsequences: false });
+  while (!user.form.preview || user.form.isUnread) await sleep(20);
+  await user.submit();
+  assert.deepEqual([api.sent, !!user.form.held], [[], true]);
   await user.submit();
   assert.equal(api.sent.length, 1);
 });

@@ -117,7 +117,13 @@ export async function releaseAndRollBack(admin) {
   const isLive = (number) => admin.main.getByRole("row", { name: new RegExp(`^${number} Live`) }).waitFor();
   await admin.main.getByRole("link", { name: "Deploy a new release" }).click();
   await dropArchive(admin, 2);
-  await admin.submit("Deploy");
+  await admin.press("Deploy");
+  await admin.settle();
+  // The consequences are below the window, so the first press only shows them.
+  await admin.dialog.locator("[type=submit]").click();
+  await admin.dialog.locator(".held").waitFor();
+  await admin.confirm();
+  await admin.dialog.waitFor({ state: "detached" });
   await admin.tab("Releases");
   await isLive(2);
   await admin.submit("Roll back");

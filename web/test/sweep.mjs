@@ -87,12 +87,9 @@ async function trace(admin) {
   await admin.press("Trace");
   await admin.main.locator(".badge", { hasText: "Allowed" }).waitFor();
   await admin.inspect("networks-trace-result");
-  // The floating IP works without the router.
+  // The floating IP would work without the router.
   await admin.press("Disconnect from the router");
-  await admin.dialog
-    .getByText(/counter stays reachable at/)
-    .first()
-    .waitFor();
+  await admin.dialog.getByText("network default would stay open to the outside through").waitFor();
   await admin.closeForm();
 }
 

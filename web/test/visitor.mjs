@@ -162,7 +162,7 @@ export class Visitor {
     return command;
   }
 
-  /** Waits for the consequences, types the name if the form asks for one, and presses the button. */
+  /** Scrolls to the consequences, types the name if the form asks for one, and presses the button. */
   async confirm() {
     await this.settle();
     const confirmation = this.dialog.locator("[name=confirmation]");
@@ -170,6 +170,7 @@ export class Visitor {
       const label = await confirmation.evaluate((it) => it.labels[0].textContent);
       await confirmation.fill(/^Type (.*) to confirm$/.exec(label)[1]);
     }
+    await this.dialog.locator(".preview").evaluate((it) => it.scrollIntoView({ block: "center" }));
     await this.dialog.locator("[type=submit]").click();
   }
 

@@ -208,10 +208,22 @@ function Opening(props: EditorProps) {
 
 const reveal = (element: HTMLElement | null) => element?.scrollIntoView({ block: "nearest" });
 
+/** Whether its middle is in the window, and not behind the buttons. */
+function isInView(element: HTMLElement | null): boolean {
+  const box = element?.getBoundingClientRect();
+  return !!box && !!element?.contains(document.elementFromPoint(box.x + box.width / 2, box.y + box.height / 2));
+}
+
 function Editor({ form: declared, opened, onDone, onCancel }: EditorProps & { opened?: Version }) {
   const onFailure = (error: ApiError) =>
     openForm.get() === declared || reopen(declared, { show: <Problem error={error} /> });
-  const submission = useSubmission(declared, opened, { onDone, onFailure, isOpen: () => openForm.get() === declared });
+  const remarks = useRef<HTMLDivElement>(null);
+  const submission = useSubmission(declared, opened, {
+    onDone,
+    onFailure,
+    isOpen: () => openForm.get() === declared,
+    showsConsequences: () => isInView(remarks.current),
+  });
   const { form, typed, values, set, submit, conflicts, preview, isDue, name, busy, progress, status, error, held } =
     submission;
   /** The field that is being typed in. Its value is not finished, so an expected refusal does not mark it. */
@@ -251,7 +263,7 @@ function Editor({ form: declared, opened, onDone, onCancel }: EditorProps & { op
       <div class="dialog-body" onInput={onInput} onFocusIn={() => setTyping(undefined)}>
         {form.intro && <div class="intro">{form.intro}</div>}
         <Layout of={fields} error={error ?? expected} conflicts={conflicts} input={input} />
-        <div class="preview stack" aria-live="polite" aria-busy={isDue}>
+        <div class="preview stack" ref={remarks} aria-live="polite" aria-busy={isDue}>
           {warning && <div class="notice warn">{warning}</div>}
           {preview && <Consequences of={preview} />}
           {expected && !error && <ExpectedRefusal fields={fields} error={expected} />}

@@ -160,9 +160,12 @@ interface Listeners {
   onDone(outcome: Outcome): void;
   onFailure(error: ApiError): void;
   isOpen(): boolean;
+  /** A long form can have its button in view, and its consequences not. */
+  showsConsequences(): boolean;
 }
 
-export function useSubmission(declared: Form, opened: Version | undefined, { onDone, onFailure, isOpen }: Listeners) {
+export function useSubmission(declared: Form, opened: Version | undefined, listeners: Listeners) {
+  const { onDone, onFailure, isOpen, showsConsequences } = listeners;
   const { version, form, typed, values, conflicts, filesIn, ...draft } = useDraft(declared, opened);
   const [state, setState] = useState<State>({});
   const [confirmation, setConfirmation] = useState("");
@@ -186,7 +189,8 @@ export function useSubmission(declared: Form, opened: Version | undefined, { onD
     const fresh = await ask(unsent(callsToTry(next, wanted)));
     // The request itself asks for the approval, and the preview of `run` is not all that it sends.
     if (fresh.refusal && next.requests && fresh.refusal.problem.code !== "approval_needed") throw fresh.refusal;
-    const isRead = toRead(next, fresh).every((line) => shown.includes(line));
+    const seen = state.held || showsConsequences() ? shown : [];
+    const isRead = toRead(next, fresh).every((line) => seen.includes(line));
     return isRead ? undefined : t("Nothing has been sent yet. Read the consequences, and then confirm.");
   }
 

@@ -95,6 +95,8 @@ async function restoreDeleted(admin) {
   await admin.go("#/backups");
   await admin.row("deeds").getByText("Deleted").waitFor();
   assert.match(await admin.submit("Restore", {}, admin.row("deeds")), /^scpctl trash restore /);
+  // The volume's page would get a 404 when the test deletes the volume.
+  await admin.go("#/account");
   await shell("scpctl volume delete deeds --purge --yes");
   await admin.go("#/backups");
   await admin.submit("Restore", {}, admin.row("deeds"));

@@ -234,6 +234,8 @@ const deploy = (staged: Staged, existing: Existing) =>
     manual: "operating/applications",
     fields: deployFields(staged, existing),
     preview: (it) => pushToPreview(staged, existing, it),
+    // The preview has no dump, which is uploaded only at the submission.
+    confirm: (it) => !!it.replace_data && (existing.chosen?.name ?? it.name),
     command: (it) => [
       ["app", "push", staged.source.words, option("--name", existing.chosen?.name ?? it.name)],
       option("--db", databaseOf(existing, it)),

@@ -42,7 +42,7 @@ export function ServicePhase({ item, own }: { item: Named; own?: string }) {
     <span class="inline-list">
       <Phase of={shown} />
       {pending?.map((text) => (
-        <span key={text} class="badge busy">
+        <span key={text} class="badge busy long">
           {text}
         </span>
       ))}

@@ -280,7 +280,8 @@ async function moveDatabase(admin) {
   admin.expected = ["/deploy"];
   await admin.main.getByRole("link", { name: "Deploy a new release" }).click();
   const final = { "Database dump": file("final.sql", trial.replace("Eva", "Ulla")) };
-  await refusedAndAnswered(final, /is not imported/, { "Drop all tables of the database first": true });
+  const answer = { "Drop all tables of the database first": true, "Type residents to confirm": "residents" };
+  await refusedAndAnswered(final, /is not imported/, answer);
   await serves("residents", "", "rows: Ulla.");
 }
 
@@ -290,6 +291,8 @@ async function acceptLogin(admin) {
   await openTab(admin, "apps", "residents", "Summary");
   await admin.submit("Accept the login", {}, admin.row("legacy"));
   await serves("residents", path, "rows: Ulla.");
+  // The application's page would get a 404 when the test deletes the application.
+  await admin.go("#/account");
   await shell("scpctl app delete residents --yes --purge --wait; scpctl db delete residents --yes --purge");
 }
 

@@ -187,7 +187,7 @@ const Users = ({ item }: { item: Database }) => (
       columns={[
         [t("Name"), (user) => user],
         [t("Access"), (user) => (isReadOnly(item, user) ? t("Read-only") : t("Reads and writes"))],
-        [t("Connection URL"), (user) => <Codes of={[connectionUrl(item, user)]} />],
+        [t("Connection URL"), (user) => <code class="breaks">{connectionUrl(item, user)}</code>],
         may.change(item) && ["", (user) => <Actions of={userActions(item, user)} look="small" />],
       ]}
     />

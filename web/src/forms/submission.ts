@@ -45,14 +45,14 @@ function toRead(form: Form, preview?: Preview): string[] {
   return preview?.isUnknown && form.destructive ? [...lines, "unknown"] : lines;
 }
 
-/** The name to type for a loss that cannot be undone: that of the form's own object, if it is among the lost. */
+/** The name to type for a loss that cannot be undone: that of the form's own object, if a consequence has it. */
 function nameToType(form: Form, values: Values, preview?: Preview) {
   const lost = preview?.consequences.filter(isIrreversible) ?? [];
   const stated = form.confirm?.(values);
   if (stated || lost.length === 0) return stated;
-  const objects = lost.flatMap((it) => it.object ?? []);
-  const own = objects.find((it) => form.title.split(" ").includes(it.name));
-  return (own ?? objects[0])?.name ?? city.get()?.status.city;
+  const named = preview?.consequences.flatMap((it) => it.object ?? []);
+  const own = named?.find((it) => form.title.split(" ").includes(it.name));
+  return (own ?? lost.find((it) => it.object)?.object)?.name ?? city.get()?.status.city;
 }
 
 /** Previews the values whenever they have settled. `isOff` keeps the last preview. */

@@ -38,7 +38,7 @@ export async function furnish(admin) {
       },
     ],
     ["keypairs", "Add an SSH key", { Name: "ana", "Public key": KEY }],
-    ["flavors", "Create a size", { Name: "enormous", vCPUs: "8", "Memory (GiB)": "60" }],
+    ["flavors", "Create a size", { Name: "enormous", vCPUs: "8", "Memory (GiB)": "60", "Disk (GiB)": "1" }],
     ["vms", "Create a VM", { Name: "too-large", Image: "guest", Size: "enormous" }],
   ]) {
     await admin.go(`#/${list}`);

@@ -132,8 +132,11 @@ fn differ(place: &str, then: &Value, now: &Value, found: &mut Vec<String>) {
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => {
             let is_up = place.starts_with("nodes ") && then.get("down") == Some(&Value::Null);
-            // Skip the field `live`, which comes from gossip and is not stored.
-            let is_stored = |field: &str| field != "live" && !(is_up && OF_THE_SERVER.contains(&field));
+            // `live` comes from gossip. `given` is a count of the floating IPs, which are compared themselves, and
+            // release 0.4 counted other objects too.
+            let is_stored = |field: &str| {
+                !matches!(field, "live" | "given") && !(is_up && OF_THE_SERVER.contains(&field))
+            };
             for (field, value) in then.iter().filter(|(field, _)| is_stored(field)) {
                 let now = now.get(field).unwrap_or(&Value::Null);
                 differ(&format!("{place} {field}"), value, now, found);

@@ -1,4 +1,5 @@
 // The city's health sentence, from the structured fields.
+import { projects } from "../api/access";
 import type { Api } from "../api/types";
 import { type Label, t } from ".";
 import type { Tone } from "./words";
@@ -34,6 +35,8 @@ export function verdict({ services, health }: Api["Status"]): { text: string; to
   const sum = (key: "working" | "down" | "degraded" | "total") =>
     SERVICE_KINDS.reduce((all, [it]) => all + (services[it]?.[key] ?? 0), 0);
   const total = sum("total");
+  if (total === 0 && projects().length === 0)
+    return { text: t("You have no role in any project, so you see no service."), tone: "idle" };
   if (total === 0) return { text: t("No service is running."), tone: "idle" };
   if (sum("working") === total) return { text: t("All services work."), tone: "good" };
   // The number of those that are down implies that all others work.

@@ -51,7 +51,7 @@ export function TwoPersonRule({ project }: { project?: string }) {
   });
   return (
     <Panel
-      title={t("Two-person rule")}
+      title={project ? t("Two-person rule") : t("Two-person rule of the city")}
       about={t("Two approvers must agree to each sensitive action.")}
       actions={[may.manage(project ?? "") && rule.data && edit]}
     >

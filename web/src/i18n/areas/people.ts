@@ -2,6 +2,16 @@
 import type { Texts } from ".";
 
 export const texts = {
+  "Two-person rule of the city": [
+    "Regra das duas pessoas da cidade",
+    "Regla de las dos personas de la ciudad",
+    "Κανόνας δύο ατόμων της πόλης",
+  ],
+  "You have no role in any project, so you see no service.": [
+    "Não tem função em nenhum projeto, por isso não vê nenhum serviço.",
+    "No tiene ningún rol en ningún proyecto, así que no ve ningún servicio.",
+    "Δεν έχετε ρόλο σε κανένα έργο, γι' αυτό δεν βλέπετε καμία υπηρεσία.",
+  ],
   "Change the roles in the city": [
     "Alterar as funções na cidade",
     "Cambiar los roles en la ciudad",

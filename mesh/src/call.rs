@@ -276,17 +276,16 @@ async fn connect(shared: &Arc<Shared>, peer: NodeId, address: SocketAddr) -> Res
 
     let hello = read_hello(&connection).await.map_err(|error| match closed_as_outsider(&connection) {
         Some(why) => MeshError::NotAMember { peer, why },
-        None => unreachable(error),
+        None => unreachable(error.to_string()),
     })?;
     let standing = if hello.renew_only { Standing::RenewOnly } else { theirs };
     Ok(Link::new(connection, certificate, true, standing))
 }
 
-async fn read_hello(connection: &quinn::Connection) -> Result<Hello, String> {
-    let mut stream = connection.accept_uni().await.map_err(|error| error.to_string())?;
-    let payload = wire::read_frame(&mut stream, wire::HELLO_BYTES_MAX).await;
-    let payload = payload.map_err(|error| error.to_string())?;
-    scp_codec::from_payload(&payload).map_err(|error| error.to_string())
+async fn read_hello(connection: &quinn::Connection) -> anyhow::Result<Hello> {
+    let mut stream = connection.accept_uni().await?;
+    let payload = wire::read_frame(&mut stream, wire::HELLO_BYTES_MAX).await?;
+    Ok(scp_codec::from_payload(&payload)?)
 }
 
 /// The peer's message, if it closed the connection because we are not a member.
@@ -312,7 +311,8 @@ pub(crate) fn send(shared: &Arc<Shared>, peer: NodeId, lane: Lane, message: Byte
 
     let link = link_now(shared, peer);
     if let (Lane::Probe, Ok(link)) = (lane, &link) {
-        return send_probe(link, &message).map_err(|why| MeshError::Broken { peer, why });
+        return send_probe(link, &message)
+            .map_err(|error| MeshError::Broken { peer, why: error.to_string() });
     }
 
     let known = shared.known_peer(peer).filter(|known| known.address().is_some());
@@ -342,12 +342,12 @@ pub(crate) fn send(shared: &Arc<Shared>, peer: NodeId, lane: Lane, message: Byte
     Ok(())
 }
 
-fn send_probe(link: &Link, message: &[u8]) -> Result<(), String> {
+fn send_probe(link: &Link, message: &[u8]) -> Result<(), quinn::SendDatagramError> {
     if link.standing == Standing::RenewOnly {
         return Ok(());
     }
     let datagram = [&[Lane::Probe.code()][..], message].concat();
-    link.connection.send_datagram(datagram.into()).map_err(|error| error.to_string())
+    link.connection.send_datagram(datagram.into())
 }
 
 async fn deliver_message(

@@ -6,6 +6,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use anyhow::{Result, ensure};
 use rustls::pki_types::CertificateDer;
 use scp_model::{NodeId, Timestamp};
 use tokio::time::timeout;
@@ -33,15 +34,11 @@ pub enum ConnectError {
 
 /// Checks that the chain starts with a node certificate that is valid now, and was issued by this CA or a
 /// successor of it.
-fn check_city(chain: &[CertificateDer<'static>], authority: &[u8], now: Timestamp) -> Result<NodeId, String> {
-    if chain.is_empty() {
-        return Err("it showed no certificate".into());
-    }
+fn check_city(chain: &[CertificateDer<'static>], authority: &[u8], now: Timestamp) -> Result<NodeId> {
+    ensure!(!chain.is_empty(), "it showed no certificate");
 
-    let facts = certificate::chained_to(chain, authority).map_err(|error| error.to_string())?;
-    if !facts.is_valid_at(now) {
-        return Err("its certificate is out of its time".into());
-    }
+    let facts = certificate::chained_to(chain, authority)?;
+    ensure!(facts.is_valid_at(now), "its certificate is out of its time");
     Ok(facts.node())
 }
 
@@ -66,8 +63,8 @@ impl CityLink {
 
     /// Returns the peer's node id if its certificate chains to this CA (PEM) and is valid now; otherwise the
     /// reason why not.
-    pub fn is_of(&self, authority_pem: &str, now: Timestamp) -> Result<NodeId, String> {
-        let authority = certificate::from_pem(authority_pem).map_err(|error| error.to_string())?;
+    pub fn is_of(&self, authority_pem: &str, now: Timestamp) -> Result<NodeId> {
+        let authority = certificate::from_pem(authority_pem)?;
         check_city(&self.chain, &authority, now)
     }
 
@@ -88,8 +85,8 @@ impl CityLink {
     }
 
     /// Opens a bidirectional stream to the other city.
-    pub async fn open(&self) -> Result<Duplex, String> {
-        let streams = self.connection.open_bi().await.map_err(|error| error.to_string())?;
+    pub async fn open(&self) -> Result<Duplex, quinn::ConnectionError> {
+        let streams = self.connection.open_bi().await?;
         Ok(serve::duplex(streams, Arc::new(self.clone())))
     }
 
@@ -139,9 +136,9 @@ impl Mesh {
         let link = CityLink::new(connection);
         match link.is_of(authority_pem, shared.ports.clock.now()) {
             Ok(_) => Ok(link),
-            Err(why) => {
+            Err(error) => {
                 link.close("another city was expected here");
-                Err(ConnectError::ForeignCity { address, why })
+                Err(ConnectError::ForeignCity { address, why: error.to_string() })
             }
         }
     }

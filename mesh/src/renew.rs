@@ -36,9 +36,9 @@ pub enum RenewError {
     #[error("there is no voter to ask")]
     NobodyToAsk,
     #[error("no voter renewed the certificate; the last said: {0}")]
-    Refused(#[source] MeshError),
+    Refused(MeshError),
     #[error("{from} sent a certificate that is of no use: {why}")]
-    BadReply { from: NodeId, why: String },
+    BadReply { from: NodeId, why: anyhow::Error },
 }
 
 /// Requests a new certificate for the same key from the voters, one after the other. The caller stores it and
@@ -67,11 +67,11 @@ pub fn reply(certificate_pem: &str) -> Bytes {
     Bytes::copy_from_slice(certificate_pem.as_bytes())
 }
 
-fn accept(identity: &Identity, reply: &[u8]) -> Result<Identity, String> {
-    let pem = std::str::from_utf8(reply).map_err(|error| error.to_string())?;
-    let new = identity.renewed(pem).map_err(|error| error.to_string())?;
+fn accept(identity: &Identity, reply: &[u8]) -> anyhow::Result<Identity> {
+    let pem = std::str::from_utf8(reply)?;
+    let new = identity.renewed(pem)?;
     if (new.certificate(), new.authority_der()) == (identity.certificate(), identity.authority_der()) {
-        return Err("it is the present one".into());
+        anyhow::bail!("it is the present one");
     }
     Ok(new)
 }

@@ -172,11 +172,7 @@ pub enum MeshError {
     #[error("the connection to {peer} broke: {why}")]
     Broken { peer: NodeId, why: String },
     #[error("{peer} refuses: {refusal}")]
-    Refused {
-        peer: NodeId,
-        #[source]
-        refusal: Refusal,
-    },
+    Refused { peer: NodeId, refusal: Refusal },
     /// The message exceeds the channel's limit; nothing was sent.
     #[error("{length} bytes exceed the {limit} that one {lane:?} message may have")]
     TooLarge { lane: Lane, length: usize, limit: usize },

@@ -2,9 +2,16 @@
 
 use scp_model::{Text, message::Codes};
 
-/// An error with its causes, as `{error:#}` writes it.
+/// An error with its causes, as `{error:#}` writes it, but without a cause that its error quotes already.
 pub(crate) fn explained(error: &anyhow::Error) -> Text {
-    Text::joined(&Vec::from_iter(error.chain()), scp_model::texts::explanation)
+    let mut chain = Vec::from_iter(error.chain());
+    chain.dedup_by(|cause, outer| outer.to_string().ends_with(&cause.to_string()));
+    Text::joined(&chain, scp_model::texts::explanation)
+}
+
+/// A result as a reply carries it, with its error [`explained`].
+pub(crate) fn worded<T>(result: Result<T, impl Into<anyhow::Error>>) -> Result<T, Text> {
+    result.map_err(|error| explained(&error.into()))
 }
 
 /// As [`explained`], for an error that holds texts as strings. `codes` were recorded while it arose.

@@ -110,7 +110,7 @@ impl Config {
         rand::random_range(self.election_timeout_min..=self.election_timeout_max)
     }
 
-    pub(crate) fn openraft(&self) -> Result<openraft::Config, String> {
+    pub(crate) fn openraft(&self) -> Result<openraft::Config, openraft::ConfigError> {
         let millis = |duration: Duration| duration.as_millis() as u64;
         openraft::Config {
             cluster_name: "scp".into(),
@@ -140,7 +140,6 @@ impl Config {
             ..Default::default()
         }
         .validate()
-        .map_err(|error| error.to_string())
     }
 }
 

@@ -79,7 +79,8 @@ impl Core {
         let due = config.snapshot_due(snapshot.map_or(0, |file| file.offer.bytes));
         log.set_snapshot(covered.map(|id| id.index), due);
 
-        let openraft_config = Arc::new(config.openraft().map_err(StartError::Config)?);
+        let openraft_config =
+            Arc::new(config.openraft().map_err(|error| StartError::Config(Arc::new(error)))?);
         let node = config.node;
         if config.goes_on_alone {
             log.go_on_alone(node).await.map_err(|error| StartError::Core(error.to_string()))?;

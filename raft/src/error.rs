@@ -81,7 +81,7 @@ pub struct TooNew(pub String);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
     #[error("configuration: {0}")]
-    Config(String),
+    Config(std::sync::Arc<openraft::ConfigError>),
     #[error(transparent)]
     Disk(#[from] DiskError),
     #[error(transparent)]

@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use anyhow::{Context, bail, ensure};
 use axum::{body::to_bytes, http::HeaderMap};
 use scp_client::{
     signed::{self, Said},
@@ -74,35 +75,29 @@ pub async fn statement(
 pub async fn exchange_audit_hashes(
     cluster: &dyn Cluster,
     id: ResourceId,
-) -> Result<CountersignAudit, String> {
-    let read = async || cluster.read(Consistency::Linearizable).await.map_err(|error| error.to_string());
+) -> anyhow::Result<CountersignAudit> {
+    let read = async || cluster.read(Consistency::Linearizable).await;
     let held = witness(&read().await?.state, id).map(|witness| witness.theirs);
     let query = held.map(|held| format!("?entry={}&hash={}", held.index, held.hash)).unwrap_or_default();
     let question = CityQuestion { treaty: id, path: format!("{PATH}{query}"), headers: HeaderMap::new() };
-    let (parts, body) = cluster.ask_city(question).await.map_err(|error| error.to_string())?.into_parts();
-    let body = to_bytes(body, ANSWER_BYTES_MAX).await.map_err(|error| error.to_string())?;
+    let (parts, body) = cluster.ask_city(question).await?.into_parts();
+    let body = to_bytes(body, ANSWER_BYTES_MAX).await?;
     let document = String::from_utf8_lossy(&body).into_owned();
-    if !parts.status.is_success() {
-        return Err(format!("{}: {document:?}", parts.status));
-    }
+    ensure!(parts.status.is_success(), "{}: {document:?}", parts.status);
 
     let state = read().await?.state;
-    let treaty = state.spec_of::<Treaty>(id).ok_or("the treaty is gone")?;
-    let Said::AuditHash(said) =
-        signed::verify(&document, &treaty.authority).map_err(|error| error.to_string())?
-    else {
-        return Err("the answer is another kind of signed text".into());
+    let treaty = state.spec_of::<Treaty>(id).context("the treaty is gone")?;
+    let Said::AuditHash(said) = signed::verify(&document, &treaty.authority)? else {
+        bail!("the answer is another kind of signed text");
     };
 
-    let theirs = point(&said.latest).ok_or("the answer has no hash")?;
+    let theirs = point(&said.latest).context("the answer has no hash")?;
     let ours = said.countersigns.as_ref().and_then(point);
     let conflict = match (held, ours) {
         (Some(held), _) if said.lacks.is_some() || theirs.index < held.index => {
             Some(AuditConflict::Theirs(held))
         }
-        (_, Some(ours)) if lacks(cluster, &state, ours).await.map_err(|error| error.to_string())? => {
-            Some(AuditConflict::Ours(ours))
-        }
+        (_, Some(ours)) if lacks(cluster, &state, ours).await? => Some(AuditConflict::Ours(ours)),
         _ => None,
     };
 

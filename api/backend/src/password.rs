@@ -1,6 +1,6 @@
 //! Hashes passwords, and derives keys from them, with Argon2id.
 
-use argon2::{Algorithm, Argon2, Params, PasswordHasher, Version};
+use argon2::{Algorithm, Argon2, Params, PasswordHasher, Version, password_hash};
 use scp_client::input::text;
 
 /// The cost parameters of one password hash.
@@ -25,23 +25,22 @@ impl Default for PasswordCost {
 }
 
 /// Hashes a normalised password into PHC format. Slow: do not call it on async threads.
-pub fn hash(cost: PasswordCost, password: &str) -> Result<String, String> {
+pub fn hash(cost: PasswordCost, password: &str) -> Result<String, password_hash::Error> {
     let password = text::password(password);
     let salt: [u8; 16] = rand::random();
-    let hash = hasher(cost)?.hash_password_with_salt(password.as_bytes(), &salt);
-    hash.map(|hash| hash.to_string()).map_err(|error| error.to_string())
+    let hash = hasher(cost)?.hash_password_with_salt(password.as_bytes(), &salt)?;
+    Ok(hash.to_string())
 }
 
 /// Derives a key from a password. Slow: do not call it on async threads.
 pub fn key(cost: PasswordCost, password: &str, salt: &[u8; 16]) -> Result<[u8; 32], String> {
     let mut key = [0; 32];
-    let made = hasher(cost)?.hash_password_into(text::password(password).as_bytes(), salt, &mut key);
-    made.map(|()| key).map_err(|error| error.to_string())
+    hasher(cost)?.hash_password_into(text::password(password).as_bytes(), salt, &mut key)?;
+    Ok(key)
 }
 
-fn hasher(cost: PasswordCost) -> Result<Argon2<'static>, String> {
-    let params =
-        Params::new(cost.memory_kib, cost.passes, cost.lanes, None).map_err(|error| error.to_string())?;
+fn hasher(cost: PasswordCost) -> Result<Argon2<'static>, argon2::Error> {
+    let params = Params::new(cost.memory_kib, cost.passes, cost.lanes, None)?;
     Ok(Argon2::new(Algorithm::Argon2id, Version::V0x13, params))
 }
 

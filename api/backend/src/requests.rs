@@ -15,7 +15,7 @@ use bytes::Bytes;
 use scp_client::v1::HistoryRange;
 use scp_codec::{CodecError, PAYLOAD_BYTES_MAX};
 use scp_model::{
-    DiskId, Level, Name, NodeId, ResourceId, VmId,
+    DiskId, Level, Name, NodeId, ResourceId, Text, VmId,
     app::{
         InstanceKey,
         order::{LogFilter, LogLine},
@@ -175,13 +175,13 @@ requests! {
         /// Returns the current activity of the node's member of a database.
         [9] GetDatabaseActivity { database: ResourceId } -> Activity;
         /// Restarts the node's server, and its VMs with it.
-        [15] Reboot { vms: LeftVms } -> Result<(), String>;
+        [15] Reboot { vms: LeftVms } -> Result<(), Text>;
         /// Compares the node's audit log with what was applied.
         [17] CheckAudit {} -> AuditCheck;
         /// Lists the server's disks and their contents.
-        [20] ListDevices {} -> Result<Vec<Device>, String>;
+        [20] ListDevices {} -> Result<Vec<Device>, Text>;
         /// Formats an unused disk for volumes. A disk that already holds volumes keeps its existing id.
-        [21] FormatDisk { device: String, disk: DiskId } -> Result<AddedDisk, String>;
+        [21] FormatDisk { device: String, disk: DiskId } -> Result<AddedDisk, Text>;
         /// Checks from the names of its backup files whether a database can be restored to a point in time.
         /// Returns the reason if it cannot.
         [27] CheckRestore { of: ResourceId, period: Period, to: Option<scp_model::Timestamp> } -> Option<String>;
@@ -191,51 +191,51 @@ requests! {
         /// it.
         [31] GetBackendHealth { pool: String, backend: String } -> Option<bool>;
         /// Reads a certificate chain and its key, and lists the host names that it is valid for.
-        [32] InspectCertificate { chain: String, key: String } -> Result<(Issued, Vec<String>), String>;
+        [32] InspectCertificate { chain: String, key: String } -> Result<(Issued, Vec<String>), Text>;
         /// Returns the node's metrics history for an object, starting at time step `first`.
         [40] GetHistory { object: Object, range: HistoryRange, first: u64 } -> Vec<Row>;
         /// Returns the node's latest sample for the metrics history.
         [41] GetReadings {} -> Vec<(Object, Reading)>;
         /// Logs in to an iSCSI LUN, or creates or grows an LVM logical volume, and then formats that device as `FormatDisk` does.
-        [60] AttachDisk { source: DiskSource, disk: DiskId } -> Result<AddedDisk, String>;
+        [60] AttachDisk { source: DiskSource, disk: DiskId } -> Result<AddedDisk, Text>;
         /// Derives the CHAP password of an iSCSI export from its project's key.
-        [61] GetChapPassword { export: ResourceId } -> Result<String, String>;
+        [61] GetChapPassword { export: ResourceId } -> Result<String, Text>;
         /// Makes the volume's head on this node zero up to 256 blocks that are damaged on every replica. Returns their offsets.
-        [62] ZeroDamagedBlocks { volume: ResourceId } -> Result<Vec<u64>, String>;
+        [62] ZeroDamagedBlocks { volume: ResourceId } -> Result<Vec<u64>, Text>;
         /// The addresses in the node's tenant networks that have a connection to a share.
-        [64] ListShareClients { share: ResourceId } -> Result<Vec<std::net::IpAddr>, String>;
+        [64] ListShareClients { share: ResourceId } -> Result<Vec<std::net::IpAddr>, Text>;
         /// Compares a range of a volume's data across its in-sync replicas. Returns `None` if one of the
         /// volume's processes was started by release 0.3.
-        [67] CompareReplicas { volume: ResourceId, revision: u64, offset: u64 } -> Result<Option<Differences>, String>;
+        [67] CompareReplicas { volume: ResourceId, revision: u64, offset: u64 } -> Result<Option<Differences>, Text>;
         /// Sends real requests to services on the node, and returns an outcome for each target.
         [70] RunProbes { targets: Vec<Target>, recency: Recency } -> Vec<Outcome>;
         /// Starts the node's part in a shutdown of the city, unless it has already started. The server powers
         /// off within `within_ms`.
-        [80] ShutDown { within_ms: u64 } -> Result<(), String>;
+        [80] ShutDown { within_ms: u64 } -> Result<(), Text>;
         /// The time of the oldest entry in the node's audit log.
         [81] GetOldestAuditTime {} -> Option<scp_model::Timestamp>;
         /// A value that changes when the server boots, and not when only `scpd` restarts.
-        [83] GetBootId {} -> Result<String, String>;
+        [83] GetBootId {} -> Result<String, Text>;
         /// Like `Reboot`, but does nothing if the server has rebooted since it reported `boot_id`, so a retry
         /// is safe.
-        [84] RebootOnce { boot_id: String, vms: LeftVms } -> Result<(), String>;
+        [84] RebootOnce { boot_id: String, vms: LeftVms } -> Result<(), Text>;
         /// Starts a step of the server's package upgrade, and returns without waiting for it.
-        [85] UpgradePackages { operation: scp_model::OperationId, step: upgrade::Step } -> Result<upgrade::Status, String>;
+        [85] UpgradePackages { operation: scp_model::OperationId, step: upgrade::Step } -> Result<upgrade::Status, Text>;
         /// Returns whether the node has the city's current secret in memory, and its own key share on disk.
         [117] GetKeyStanding {} -> KeyStanding;
         /// Creates a new CA, and has the voters store its key. The reply is the command that activates the
         /// new CA.
-        [120] PrepareAuthority { stolen: Option<NodeId> } -> Result<ReplaceAuthority, String>;
+        [120] PrepareAuthority { stolen: Option<NodeId> } -> Result<ReplaceAuthority, Text>;
         /// Returns the CA (PEM) that issued the node's mesh and HTTPS certificates; `None` if different CAs
         /// issued the two.
         [121] GetAuthorityInUse {} -> Option<String>;
         /// Returns a certificate (PEM) of the HTTPS CA that is restricted to these domains and the city's
         /// servers.
-        [122] LimitAuthority { domains: Vec<String> } -> Result<String, String>;
+        [122] LimitAuthority { domains: Vec<String> } -> Result<String, Text>;
         /// The length of the node's mail queue, and its first mails.
         [176] GetMailQueue {} -> (u64, Vec<crate::QueuedMail>);
         /// Connects to a destination outside the city. The reply has the proxy that was used, and the outcome.
-        [177] TestOutbound { url: String, authority: Option<String> } -> (Option<String>, Result<(), String>);
+        [177] TestOutbound { url: String, authority: Option<String> } -> (Option<String>, Result<(), Text>);
         /// Executes a request on the backup vault that the node hosts for a partner city.
         [230] UseHostedVault { city: Name, request: VaultRequest } -> Result<VaultReply, String>;
         /// Makes the node send a request to this city's vault in a partner city.
@@ -244,7 +244,7 @@ requests! {
         /// if the test is still running.
         [245] TestBackupTarget { test: TargetTest } -> Option<Result<TargetFindings, String>>;
         /// Derives the password of the city's repository in a target.
-        [246] GetBackupPassword { target: Name } -> Result<String, String>;
+        [246] GetBackupPassword { target: Name } -> Result<String, Text>;
         /// Returns the progress of the node's running jobs for a backup target.
         [247] GetBackupProgress { target: Name } -> Vec<BackupProgress>;
         /// The services of an instance on the node.
@@ -261,12 +261,12 @@ mod tests {
     #[test]
     fn codes_follow_a_reply_only_from_level_5_on() {
         let why = message::node_is_up("n1").text();
-        let reply = GetBootId {}.reply(&Err(String::from(&why))).unwrap();
+        let reply = GetBootId {}.reply(&Err(why.clone())).unwrap();
         assert_eq!(with_codes(reply.clone(), &why.codes(), Level::FOURTH).unwrap(), reply);
 
         let sent = with_codes(reply, &why.codes(), Level::FIFTH).unwrap();
         let mut received = Codes::default();
-        let decoded: Result<String, String> = received.record(|| decode_reply(&sent)).unwrap();
+        let decoded: Result<String, Text> = received.record(|| decode_reply(&sent)).unwrap();
         assert_eq!(decoded.unwrap_err(), why.as_str());
         assert_eq!(received, why.codes());
     }

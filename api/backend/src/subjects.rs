@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::{future::join_all, stream::BoxStream};
 use scp_model::{
     Answer, Command, Digest, ImageId, JoinTokenId, NodeId, Proposal, Rejection, ResourceId, ResourceKey,
-    Timestamp, VmId,
+    Text, Timestamp, VmId,
     app::InstanceKey,
     encryption::keys::KeyName,
     health::{
@@ -88,7 +88,7 @@ pub trait Nodes: Send + Sync + 'static {
     /// first.
     async fn contacts(&self) -> BTreeMap<NodeId, Contact>;
     /// Sends a test warning to an address of the city or of a project. The error says why it was not accepted.
-    async fn test_alert(&self, alert: &Alert, project: Option<scp_model::ProjectId>) -> Result<(), String>;
+    async fn test_alert(&self, alert: &Alert, project: Option<scp_model::ProjectId>) -> Result<(), Text>;
     /// Returns those of `nodes` whose server is reachable now, although `scpd` on it does not answer.
     async fn servers_there(&self, nodes: Vec<NodeId>) -> BTreeSet<NodeId>;
 }
@@ -153,7 +153,7 @@ pub trait Storage: Send + Sync + 'static {
     async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError>;
     /// Detects which firmware boots an image that this node received, or why none does. Returns `None` if
     /// that cannot be determined.
-    async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>>;
+    async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, Text>>;
     /// Reads a volume's current contents and their length. Its guest keeps running.
     async fn read_volume(&self, volume: ResourceId) -> Result<(u64, ByteStream), ClusterError>;
     /// Streams a snapshot that is stored in a volume's replicas, starting at an offset. Also returns the remaining length.

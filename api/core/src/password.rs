@@ -84,7 +84,7 @@ impl Passwords {
     pub async fn hash(&self, password: String) -> Result<String, Problem> {
         let cost = self.cost;
         let turn = self.turn(Ipv4Addr::UNSPECIFIED.into()).await?;
-        turn.run(move || hash(cost, &password)).await?.map_err(|why| internal(&why))
+        turn.run(move || hash(cost, &password)).await?.map_err(|error| internal(&error.to_string()))
     }
 
     /// Verifies a password. For an unknown user (`None`) it takes just as long, so that timing does not

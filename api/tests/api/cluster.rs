@@ -423,7 +423,7 @@ impl Nodes for TestCluster {
         self.contacts.lock().expect("no panic").clone()
     }
 
-    async fn test_alert(&self, _: &Alert, _: Option<scp_model::ProjectId>) -> Result<(), String> {
+    async fn test_alert(&self, _: &Alert, _: Option<scp_model::ProjectId>) -> Result<(), scp_model::Text> {
         Err("this server sends no warnings".into())
     }
 

@@ -9,7 +9,7 @@ use scp_backend::{
     upgrade::{Phase, Status, Step},
 };
 use scp_model::{
-    DiskId, NodeId, ResourceId,
+    DiskId, NodeId, ResourceId, Text,
     backup::target::TargetProtection,
     node::disk::{Device, DeviceUse, DiskSeen},
 };
@@ -30,11 +30,11 @@ pub fn devices() -> Vec<Device> {
 }
 
 /// The fake server's result of adding the device at `path`.
-pub fn added(path: &str, disk: DiskId) -> Result<AddedDisk, String> {
+pub fn added(path: &str, disk: DiskId) -> Result<AddedDisk, Text> {
     let seen = DiskSeen { name: "ata-WDC_2".into(), size_mib: 1 << 20, fault: None };
     match path {
         "/dev/sdb" => Ok((disk, seen)),
-        other => Err(format!("{other} is not unused")),
+        other => Err(format!("{other} is not unused").into()),
     }
 }
 

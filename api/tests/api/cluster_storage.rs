@@ -118,7 +118,7 @@ impl Storage for TestCluster {
         })
     }
 
-    async fn firmware(&self, _: ImageId) -> Option<Result<Firmware, String>> {
+    async fn firmware(&self, _: ImageId) -> Option<Result<Firmware, Text>> {
         None
     }
 

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::{Result, bail};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::pki_types::CertificateDer;
 use scp_model::{Timestamp, node::NodeProfile};
@@ -80,23 +81,19 @@ fn client_endpoint(address: SocketAddr) -> Result<quinn::Endpoint, JoinError> {
 }
 
 /// The credentials of a node that is not a member yet: its own key, self-signed.
-pub(super) fn stranger_config(
-    key: &NodeKey,
-    now: Timestamp,
-    alpn: &[u8],
-) -> Result<quinn::ClientConfig, String> {
-    let pair = KeyPair::try_from(key.pkcs8()).map_err(|error| error.to_string())?;
+pub(super) fn stranger_config(key: &NodeKey, now: Timestamp, alpn: &[u8]) -> Result<quinn::ClientConfig> {
+    let pair = KeyPair::try_from(key.pkcs8())?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.serial_number = Some(rcgen::SerialNumber::from(vec![1]));
 
     let date_of = |ms: u64| time::OffsetDateTime::from_unix_timestamp(i64::try_from(ms / 1000).unwrap_or(0));
-    params.not_before = date_of(now.0).map_err(|error| error.to_string())?;
-    params.not_after = date_of(now.plus_ms(3_600_000).0).map_err(|error| error.to_string())?;
+    params.not_before = date_of(now.0)?;
+    params.not_after = date_of(now.plus_ms(3_600_000).0)?;
 
-    let certificate = params.self_signed(&pair).map_err(|error| error.to_string())?;
+    let certificate = params.self_signed(&pair)?;
     let chain = vec![certificate.der().clone()];
-    let tls = tls::client(chain, key.to_tls(), alpn).map_err(|error| error.to_string())?;
+    let tls = tls::client(chain, key.to_tls(), alpn)?;
     let mut client = quinn::ClientConfig::new(Arc::new(tls));
 
     // When joining, limit path MTU discovery to Ethernet's usual packet size, so that the network check need
@@ -118,7 +115,7 @@ impl<'a> Session<'a> {
         let unreachable = |why: String| JoinError::Unreachable { address, why };
 
         let client = stranger_config(&config.key, config.clock.now(), tls::ALPN_JOIN);
-        let client = client.map_err(|why| JoinError::Socket { why })?;
+        let client = client.map_err(|error| JoinError::Socket { why: error.to_string() })?;
         let connecting = endpoint.connect_with(client, address, tls::ANY_NODE);
         let connecting = connecting.map_err(|error| unreachable(error.to_string()))?;
         let connection = match timeout(CONNECT_TIMEOUT, connecting).await {
@@ -154,7 +151,9 @@ impl<'a> Session<'a> {
         };
 
         let response = self.ask(&Ask::Join(Box::new(request)), JOIN_TIMEOUT).await;
-        let reply = match response.map_err(|why| JoinError::NoAnswer { address: config.address, why })?? {
+        let no_answer =
+            |error: anyhow::Error| JoinError::NoAnswer { address: config.address, why: error.to_string() };
+        let reply = match response.map_err(no_answer)?? {
             Say::Joined(reply) => *reply,
             Say::Examined { .. } => return Err(self.bad_reply("it answered another question")),
         };
@@ -172,7 +171,10 @@ impl<'a> Session<'a> {
         let began = self.config.clock.now();
         let began_at = Instant::now();
         let response = self.ask(&ask, EXAMINE_TIMEOUT).await;
-        let unreachable = |why| JoinError::Unreachable { address: self.config.address, why };
+        let unreachable = |error: anyhow::Error| JoinError::Unreachable {
+            address: self.config.address,
+            why: error.to_string(),
+        };
         match response.map_err(unreachable)?? {
             Say::Examined { clock, seen_at } => {
                 let half_way = u64::try_from(began_at.elapsed().as_millis() / 2).unwrap_or(u64::MAX);
@@ -185,25 +187,20 @@ impl<'a> Session<'a> {
 
     /// Sends a request of the join protocol. The outer error says why there was no response; the inner error
     /// is the city's refusal.
-    async fn ask(&self, ask: &Ask, within: Duration) -> Result<Result<Say, JoinRefusal>, String> {
+    async fn ask(&self, ask: &Ask, within: Duration) -> Result<Result<Say, JoinRefusal>> {
         let exchange = async {
-            let frame = scp_codec::encode(wire::VERSION, ask).map_err(|error| error.to_string())?;
-            let (mut send, mut receive) =
-                self.connection.open_bi().await.map_err(|error| error.to_string())?;
-            send.write_all(&frame).await.map_err(|error| error.to_string())?;
-            send.finish().map_err(|error| error.to_string())?;
-            let payload = wire::read_frame(&mut receive, Lane::Join.limits().bytes_max).await;
-            let payload = payload.map_err(|error| error.to_string())?;
-            scp_codec::from_payload(&payload).map_err(|error| error.to_string())
+            let frame = scp_codec::encode(wire::VERSION, ask)?;
+            let (mut send, mut receive) = self.connection.open_bi().await?;
+            send.write_all(&frame).await?;
+            send.finish()?;
+            let payload = wire::read_frame(&mut receive, Lane::Join.limits().bytes_max).await?;
+            anyhow::Ok(scp_codec::from_payload(&payload)?)
         };
 
         match timeout(within, exchange).await {
-            Ok(Err(why)) => match self.connection.close_reason() {
-                Some(reason) => Err(reason.to_string()),
-                None => Err(why),
-            },
+            Ok(Err(error)) => Err(self.connection.close_reason().map_or(error, anyhow::Error::from)),
             Ok(response) => response,
-            Err(_) => Err(format!("nothing within {} s", within.as_secs())),
+            Err(_) => bail!("nothing within {} s", within.as_secs()),
         }
     }
 

@@ -5,9 +5,10 @@ use std::{
     time::Duration,
 };
 
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use reqwest::{ClientBuilder, RequestBuilder, Url, header::HOST};
 use scp_client::v1::Notice;
-use scp_host::outbound::{Loopback, http_client, proxy_for, with_causes};
+use scp_host::outbound::{Loopback, http_client, proxy_for};
 use scp_model::ProjectId;
 use scp_state::State;
 use tokio::{net::lookup_host, time::timeout};
@@ -15,26 +16,21 @@ use tokio::{net::lookup_host, time::timeout};
 /// Timeout of a webhook call, and of the lookup of its host. The receiver is expected to respond immediately.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn call(url: Url, notice: &Notice) -> Result<(), String> {
+pub(super) async fn call(url: Url, notice: &Notice) -> Result<()> {
     deliver(post(client()?, url)?, notice).await
 }
 
 /// Resolves the host once, and connects to the addresses that were checked, so that a second lookup cannot lead elsewhere.
-pub(super) async fn call_as(
-    state: &State,
-    project: ProjectId,
-    mut url: Url,
-    notice: &Notice,
-) -> Result<(), String> {
+pub(super) async fn call_as(state: &State, project: ProjectId, mut url: Url, notice: &Notice) -> Result<()> {
     let host = url.host_str().unwrap_or_default().to_owned();
     let port = url.port_or_known_default().unwrap_or_default();
     let addresses = resolve(&host).await;
     let proxy = proxy_for(&url);
     if !addresses.iter().all(|address| state.lets_project_out(project, *address, port)) {
-        return Err(format!(
+        bail!(
             "the project's network rules forbid connections to {host}:{port}; an administrator can open a destination: \
              scpctl network allow --help"
-        ));
+        );
     }
 
     // As for builds, the proxy gets a name only if no tenant controls that name's addresses.
@@ -43,7 +39,7 @@ pub(super) async fn call_as(
     if is_trusted_name {
         return call(url, notice).await;
     }
-    let first = addresses.first().ok_or_else(|| format!("the server finds no IPv4 address of {host}"))?;
+    let first = addresses.first().with_context(|| format!("the server finds no IPv4 address of {host}"))?;
     if url.domain().is_none() {
         return call(url, notice).await;
     }
@@ -53,12 +49,12 @@ pub(super) async fn call_as(
         let checked: Vec<SocketAddr> = addresses.iter().map(|address| (*address, port).into()).collect();
         return deliver(post(direct.resolve_to_addrs(&host, &checked), url)?, notice).await;
     };
-    let tunnel = Loopback::tunnel(proxy, &first.to_string(), port).map_err(|error| error.to_string())?;
+    let tunnel = Loopback::tunnel(proxy, &first.to_string(), port)?;
     let authority = match url.port() {
         Some(port) => format!("{host}:{port}"),
         None => host.clone(),
     };
-    url.set_port(Some(tunnel.port)).map_err(|()| "it has no host".to_owned())?;
+    url.set_port(Some(tunnel.port)).map_err(|()| anyhow!("it has no host"))?;
     let request = post(direct.resolve(&host, (Ipv4Addr::LOCALHOST, tunnel.port).into()), url)?;
     deliver(request.header(HOST, authority), notice).await
 }
@@ -71,23 +67,19 @@ async fn resolve(host: &str) -> Vec<Ipv4Addr> {
         .collect()
 }
 
-fn client() -> Result<ClientBuilder, String> {
-    let client = http_client(None).map_err(|error| error.to_string())?;
+fn client() -> Result<ClientBuilder> {
+    let client = http_client(None)?;
     Ok(client.timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none()))
 }
 
-fn post(client: ClientBuilder, url: Url) -> Result<RequestBuilder, String> {
-    Ok(client.build().map_err(|error| with_causes(&error))?.post(url))
+fn post(client: ClientBuilder, url: Url) -> Result<RequestBuilder> {
+    Ok(client.build()?.post(url))
 }
 
-async fn deliver(request: RequestBuilder, notice: &Notice) -> Result<(), String> {
+async fn deliver(request: RequestBuilder, notice: &Notice) -> Result<()> {
     let answer = request.json(notice).send().await;
-    let status = answer.map_err(|error| with_causes(&error.without_url()))?.status();
-    match status {
-        status if status.is_success() => Ok(()),
-        status if status.is_redirection() => {
-            Err(format!("it answers {status}: give the address that it leads to"))
-        }
-        status => Err(format!("it answers {status}")),
-    }
+    let status = answer.map_err(reqwest::Error::without_url)?.status();
+    ensure!(!status.is_redirection(), "it answers {status}: give the address that it leads to");
+    ensure!(status.is_success(), "it answers {status}");
+    Ok(())
 }

@@ -313,7 +313,7 @@ async fn send_all(post: Post, alert: ResourceId, to: Recipient, notices: Vec<(No
         if let Err(why) = post.send(&to, &notice).await {
             // Do not log the alert's address, which may be a secret.
             tracing::warn!(%alert, %why, "a warning was not taken");
-            tried.failure = Some(why);
+            tried.failure = Some(why.into());
             return tried;
         }
         tried.sent.extend(changes);

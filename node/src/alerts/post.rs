@@ -2,9 +2,13 @@
 
 use std::{io, path::PathBuf, process::Stdio, sync::Arc, time::Duration};
 
+use anyhow::{Context, Result, anyhow, bail};
 use lettre::{
     Message,
-    message::header::{ContentType, HeaderName, HeaderValue},
+    message::{
+        Mailbox,
+        header::{ContentType, HeaderName, HeaderValue},
+    },
 };
 use scp_client::{
     input::alert::{self, Destination},
@@ -12,16 +16,18 @@ use scp_client::{
 };
 use scp_host::{
     keys::Keyring,
-    outbound::with_causes,
     program::{Limit, wait},
 };
-use scp_model::{ProjectId, Timestamp, app::settings::MailRelay, health::alert::Alert};
+use scp_model::{ProjectId, Text, Timestamp, app::settings::MailRelay, health::alert::Alert};
 use scp_state::State;
 use sha2::{Digest, Sha256};
 use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
 
 use super::hook;
-use crate::outbound::smtp::{Session, city_relay};
+use crate::{
+    outbound::smtp::{Session, city_relay},
+    texts::{explained, worded},
+};
 
 /// Send timeout. Mail servers that check for spam delay for some seconds. It is shorter than the API's
 /// request limit, so that `scpctl alert test` can report it.
@@ -69,22 +75,23 @@ impl Post {
     }
 
     /// Sends a notice and waits until it is accepted, or returns why it was not.
-    pub async fn send(&self, to: &Recipient, notice: &Notice) -> Result<(), String> {
-        match (alert::read(&to.alert.address)?, to.project) {
+    pub async fn send(&self, to: &Recipient, notice: &Notice) -> Result<(), Text> {
+        worded(match (alert::read(&to.alert.address)?, to.project) {
             (Destination::Hook(url), None) => hook::call(url, notice).await,
             (Destination::Hook(url), Some(project)) => hook::call_as(&to.state, project, url, notice).await,
             (Destination::Mail(address), None) => self.by_mail(to, &address, notice).await,
             // The cause can name the city's relay and its account, which a project's members may not see.
-            (Destination::Mail(address), Some(project)) => self.by_mail(to, &address, notice).await.map_err(|why| {
-                tracing::warn!(%project, why, "the mail of a project's alert was not taken");
-                "the city could not send the mail; check the address, or ask an administrator, who finds the cause in the \
-                 server's log"
-                    .to_owned()
+            (Destination::Mail(address), Some(project)) => self.by_mail(to, &address, notice).await.map_err(|error| {
+                tracing::warn!(%project, why = explained(&error).as_str(), "the mail of a project's alert was not taken");
+                anyhow!(
+                    "the city could not send the mail; check the address, or ask an administrator, who finds the cause in the \
+                     server's log"
+                )
             }),
-        }
+        })
     }
 
-    async fn by_mail(&self, to: &Recipient, address: &str, notice: &Notice) -> Result<(), String> {
+    async fn by_mail(&self, to: &Recipient, address: &str, notice: &Notice) -> Result<()> {
         let message = mail(to.city_relay.as_ref().map(|city| city.sender.as_str()), address, notice)?;
         let own = to.alert.relay.clone().map(|url| MailRelay::new(url, String::new()));
         match own.or_else(|| to.city_relay.clone()) {
@@ -95,7 +102,7 @@ impl Post {
         }
     }
 
-    async fn by_sendmail(&self, to: &str, message: Message) -> Result<(), String> {
+    async fn by_sendmail(&self, to: &str, message: Message) -> Result<()> {
         let program = self.sendmail.display();
         let mut command = Command::new(&self.sendmail);
         // With `-i`, a line with a single dot does not end the message.
@@ -103,7 +110,7 @@ impl Post {
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
 
         let mut child = command.spawn().map_err(|error| {
-            format!(
+            anyhow!(
                 "this server has no program that sends mail ({program}: {error}); install one, for example \
                  msmtp-mta, or name a mail server: scpctl alert add --help"
             )
@@ -117,19 +124,19 @@ impl Post {
         let (status, mut why) = match wait(child, Limit::Deadline(SEND_TIMEOUT)).await {
             Ok(output) => (output.status, output.stderr),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(timed_out()),
-            Err(error) => return Err(format!("{program} got lost: {error}")),
+            Err(error) => return Err(error).context(format!("{program} got lost")),
         };
         why.truncate(COMPLAINT_BYTES_MAX);
 
         if !status.success() {
-            return Err(format!("{program} failed ({status}): {}", String::from_utf8_lossy(&why).trim()));
+            bail!("{program} failed ({status}): {}", String::from_utf8_lossy(&why).trim());
         }
         Ok(())
     }
 }
 
-fn timed_out() -> String {
-    format!("it did not take it within {} s", SEND_TIMEOUT.as_secs())
+fn timed_out() -> anyhow::Error {
+    anyhow!("it did not take it within {} s", SEND_TIMEOUT.as_secs())
 }
 
 /// A test notice, which only shows that delivery works.
@@ -151,28 +158,22 @@ pub fn test_notice(city: String, sent_by: String, link: String, now: Timestamp) 
     }
 }
 
-async fn by_relay(relay: MailRelay, to: &str, message: Message) -> Result<(), String> {
+async fn by_relay(relay: MailRelay, to: &str, message: Message) -> Result<()> {
     let sender = message.envelope().from().map(ToString::to_string).unwrap_or_default();
     let relay = MailRelay { sender, rewrites_from: false, ..relay };
-    let mut session = Session::open(&relay).await.map_err(explained)?;
+    let mut session = Session::open(&relay).await?;
     let refused = session.send(&[to.to_owned()], &message.formatted()).await;
     session.close().await;
 
-    match refused.map_err(explained)?.pop() {
-        Some((_, refusal)) => Err(format!("the relay refuses it: {} {}", refusal.code, refusal.text)),
+    match refused?.pop() {
+        Some((_, refusal)) => bail!("the relay refuses it: {} {}", refusal.code, refusal.text),
         None => Ok(()),
     }
 }
 
-/// The error and its causes, joined with colons.
-fn explained(error: anyhow::Error) -> String {
-    let causes: Vec<_> = error.chain().collect();
-    scp_model::Text::joined(&causes, scp_model::texts::explanation).into()
-}
-
-fn mail(from: Option<&str>, to: &str, notice: &Notice) -> Result<Message, String> {
+fn mail(from: Option<&str>, to: &str, notice: &Notice) -> Result<Message> {
     let domain = to.rsplit_once('@').map_or("localhost", |(_, domain)| domain);
-    let address = |text: String| text.parse().map_err(|error| format!("{text}: {error}"));
+    let address = |text: String| text.parse::<Mailbox>().context(text);
     let identity =
         format!("{} {:?} {:?} {} {}", notice.city, notice.event, notice.severity, notice.since, notice.text);
 
@@ -183,14 +184,13 @@ fn mail(from: Option<&str>, to: &str, notice: &Notice) -> Result<Message, String
         None => format!("scpd@{domain}"),
     };
 
-    let message = Message::builder()
+    let mut message = Message::builder()
         .from(address(sender)?)
         .to(address(to.to_owned())?)
         .subject(subject(notice))
         .message_id(Some(format!("<{identity}@{domain}>")))
         .header(ContentType::TEXT_PLAIN)
-        .body(body(notice));
-    let mut message = message.map_err(|error| with_causes(&error))?;
+        .body(body(notice))?;
 
     // This header suppresses out-of-office replies.
     let name = HeaderName::new_from_ascii_str("Auto-Submitted");
@@ -252,7 +252,8 @@ mod tests {
 
         let notice = test_notice("agueda".into(), "n1".into(), String::new(), Timestamp(0));
         let message = mail(None, "ops@town.example", &notice).unwrap();
-        assert_eq!(post.by_sendmail("ops@town.example", message).await, Err(timed_out()));
+        let error = post.by_sendmail("ops@town.example", message).await.unwrap_err();
+        assert_eq!(error.to_string(), timed_out().to_string());
     }
 
     #[test]

@@ -9,7 +9,7 @@ use scp_model::{Actor, Command, ResourceId, backoff::Backoff, treaty::Treaty};
 use tokio::time::{Instant, sleep};
 
 use super::Archive;
-use crate::{consensus::proposer::Proposer, startup::services::Service};
+use crate::{consensus::proposer::Proposer, startup::services::Service, texts::explained};
 
 /// Minimum pause between two verifications of the audit files.
 const CHECK_PAUSE_MIN: Duration = Duration::from_secs(10);
@@ -145,20 +145,19 @@ impl Countersigner {
         match self.exchange_and_record(treaty).await {
             Ok(true) => EXCHANGE_INTERVAL,
             Ok(false) => longer,
-            Err(why) => {
-                tracing::debug!(%treaty, why, "no audit hashes were exchanged");
+            Err(error) => {
+                tracing::debug!(%treaty, why = %explained(&error), "no audit hashes were exchanged");
                 longer.min(EXCHANGE_RETRY_MAX)
             }
         }
     }
 
     /// Returns whether the partner has countersigned this city's log.
-    async fn exchange_and_record(&self, treaty: ResourceId) -> Result<bool, String> {
+    async fn exchange_and_record(&self, treaty: ResourceId) -> Result<bool> {
         let countersign = exchange_audit_hashes(&*self.cluster, treaty).await?;
         let is_mutual = countersign.witness.ours.is_some();
         let command = Command::CountersignAudit(Box::new(countersign));
-        let answer = self.proposer.command(Actor::Leader(self.proposer.me()), command).await;
-        answer.map_err(|error| error.to_string())?.result.map_err(|rejection| rejection.to_string())?;
+        self.proposer.command(Actor::Leader(self.proposer.me()), command).await?.result?;
         Ok(is_mutual)
     }
 }

@@ -97,7 +97,7 @@ pub async fn encrypted(state: &Arc<State>, passphrase: String) -> Result<Vec<u8>
     let made = tokio::task::spawn_blocking(move || {
         let mut plain = Vec::new();
         write(&state, &mut plain)?;
-        anyhow::Ok((key(&passphrase, &salt).map_err(anyhow::Error::msg)?, plain))
+        anyhow::Ok((key(&passphrase, &salt)?, plain))
     });
 
     let (key, plain) = made.await??;
@@ -106,10 +106,10 @@ pub async fn encrypted(state: &Arc<State>, passphrase: String) -> Result<Vec<u8>
     Ok(out)
 }
 
-fn key(passphrase: &str, salt: &[u8; SALT_BYTES]) -> Result<Digest, String> {
+fn key(passphrase: &str, salt: &[u8; SALT_BYTES]) -> Result<Digest> {
     // Use fixed parameters, not those for logins: the backup file does not record them, so they must never
     // change.
-    password::key(PasswordCost { memory_kib: 64 << 10, passes: 3, lanes: 4 }, passphrase, salt).map(Digest)
+    Ok(Digest(password::key(PasswordCost { memory_kib: 64 << 10, passes: 3, lanes: 4 }, passphrase, salt)?))
 }
 
 /// Reads and fully verifies a backup, which may be encrypted.

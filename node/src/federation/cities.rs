@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use arc_swap::ArcSwapOption;
 use axum::{
     Router,
@@ -49,6 +50,7 @@ use crate::{
         wire::{self, Opening},
     },
     startup::services::Service,
+    texts::worded,
 };
 
 /// Interval at which treaties and links are checked. A suspended treaty's link closes within this time plus
@@ -123,7 +125,7 @@ impl TreatyLinks {
 impl Service for TreatyLinks {
     const NAME: &str = "treaty-links";
 
-    async fn reconcile(&mut self) -> anyhow::Result<()> {
+    async fn reconcile(&mut self) -> Result<()> {
         let Some(proposer) = self.cities.proposer.get() else { return Ok(()) };
         let state = proposer.published.state();
         let now = proposer.clock.now();
@@ -236,8 +238,8 @@ impl Cities {
     }
 
     /// Opens a new link to whichever address responds first.
-    async fn dial(self: &Arc<Self>, treaty: ResourceId, spec: &Treaty) -> Result<CityLink, String> {
-        let mesh = self.mesh.get().ok_or("this node is starting")?;
+    async fn dial(self: &Arc<Self>, treaty: ResourceId, spec: &Treaty) -> Result<CityLink> {
+        let mesh = self.mesh.get().context("this node is starting")?;
         let dials_max = if scp_mutant::on("one-address-dialed") { 1 } else { usize::MAX };
         let dials =
             spec.addresses.iter().copied().take(dials_max).zip(0u32..).map(async |(address, turn)| {
@@ -258,7 +260,8 @@ impl Cities {
         }
 
         refusals.sort();
-        Err(if refusals.is_empty() { "no address is known".into() } else { refusals.join("; ") })
+        ensure!(!refusals.is_empty(), "no address is known");
+        bail!(refusals.join("; "))
     }
 
     /// Sends a request to another city, and returns the response as a stream.
@@ -284,11 +287,9 @@ impl Cities {
         let resource = state.resources.get(&key).ok_or_else(deleted)?;
         let treaty = state.spec_of::<Treaty>(question.treaty).ok_or_else(deleted)?;
 
-        let unreachable =
-            |why: String| ClusterError::CityUnreachable { city: resource.name.clone(), why: why.into() };
         let asked = timeout(ANSWER_TIMEOUT, self.ask_any_server(&state, treaty, &outgoing)).await;
-        let answer = asked.unwrap_or_else(|_| Err("no answer in time".into()));
-        answer.map_err(unreachable)
+        let answer = asked.unwrap_or_else(|_| Err(anyhow!("no answer in time")));
+        worded(answer).map_err(|why| ClusterError::CityUnreachable { city: resource.name.clone(), why })
     }
 
     async fn ask_any_server(
@@ -296,7 +297,7 @@ impl Cities {
         state: &State,
         treaty: &Treaty,
         outgoing: &Outgoing,
-    ) -> Result<http::Response<Body>, String> {
+    ) -> Result<http::Response<Body>> {
         let question = &outgoing.question;
         if let Some(link) = self.open_link(question.treaty) {
             let answer = send_over(&link, outgoing).await;
@@ -446,18 +447,17 @@ fn internal(why: &str) -> ClusterError {
 
 /// Sends a request over a link. If the link closes meanwhile, the error is the close reason, which may come
 /// from the other city.
-async fn send_over(link: &CityLink, outgoing: &Outgoing) -> Result<http::Response<Body>, String> {
+async fn send_over(link: &CityLink, outgoing: &Outgoing) -> Result<http::Response<Body>> {
     match async { send(link.open().await?, outgoing).await }.await {
-        Err(_) if !link.is_open() => Err(link.closed().await),
+        Err(_) if !link.is_open() => Err(anyhow::Error::msg(link.closed().await)),
         answer => answer,
     }
 }
 
 /// Sends one query on its own stream.
-async fn send(stream: Duplex, outgoing: &Outgoing) -> Result<http::Response<Body>, String> {
+async fn send(stream: Duplex, outgoing: &Outgoing) -> Result<http::Response<Body>> {
     let Outgoing { question, body } = outgoing;
-    let connected = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = connected.map_err(|error| error.to_string())?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(%error, "an answer of another city broke off");
@@ -475,8 +475,8 @@ async fn send(stream: Duplex, outgoing: &Outgoing) -> Result<http::Response<Body
         Some(bytes) => Body::from(bytes),
         None => Body::empty(),
     };
-    let request = request.body(body).map_err(|error| error.to_string())?;
-    let answer = sender.send_request(request).await.map_err(|error| error.to_string())?;
+    let request = request.body(body)?;
+    let answer = sender.send_request(request).await?;
     Ok(answer.map(Body::new))
 }
 

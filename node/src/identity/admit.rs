@@ -98,7 +98,7 @@ impl Admitter {
         let certificate = self
             .issuer
             .issue(stranger.public_key, &profile)
-            .map_err(|why| JoinRefusal::Unavailable { why })?;
+            .map_err(|error| JoinRefusal::Unavailable { why: error.to_string() })?;
         self.reply(certificate, answer.index)
     }
 

@@ -3,7 +3,7 @@
 //! The mesh and Raft need no key, so they start first. A node hands out its share only after it has confirmed with a quorum that
 //! the sender is still a member.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use async_trait::async_trait;
@@ -70,17 +70,17 @@ impl City for Peers {
         wire::call(&*self.proposer.transport, node, GetKeyPart { check }, CALL_TIMEOUT).await.ok()?
     }
 
-    async fn send_share(&self, node: NodeId, share: Share) -> Result<(), String> {
+    async fn send_share(&self, node: NodeId, share: Share) -> io::Result<()> {
         if node == self.me() {
-            return store(self.custody.clone(), share).await.map_err(|refusal| refusal.why);
+            return store(self.custody.clone(), share).await.map_err(io::Error::other);
         }
         let stored = wire::call(&*self.proposer.transport, node, StoreShare { share }, CALL_TIMEOUT).await;
-        stored.map_err(|error| error.to_string())
+        stored.map_err(io::Error::other)
     }
 
-    async fn commit(&self, command: Command) -> Result<(), String> {
+    async fn commit(&self, command: Command) -> io::Result<()> {
         let answer = self.proposer.command(Actor::Node(self.me()), command).await;
-        answer.map_err(|error| error.to_string())?.result.map_err(|rejection| rejection.to_string())
+        answer.map_err(io::Error::other)?.result.map_err(io::Error::other)
     }
 }
 
@@ -110,7 +110,7 @@ impl Peers {
 /// Stores this node's share of a new secret of the city, in response to [`StoreShare`].
 pub async fn store(custody: Arc<Custody>, share: Share) -> Result<(), Refusal> {
     let stored = tokio::task::spawn_blocking(move || custody.store(&share)).await;
-    let stored = stored.map_err(std::io::Error::other).and_then(|stored| stored);
+    let stored = stored.map_err(io::Error::other).and_then(|stored| stored);
     stored.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))
 }
 

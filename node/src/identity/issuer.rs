@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use anyhow::{Context, Result};
 use scp_mesh::{
     Authority, CityKey, HttpsPapers, IdentityDirectory, Refusal, RefusalKind, Transport, authority::Subject,
     https,
@@ -34,10 +35,10 @@ pub struct Issuer {
 
 impl Issuer {
     /// Issues a node certificate in PEM for the key with which the node authenticated in its TLS handshake.
-    pub fn issue(&self, public_key: PublicKey, profile: &NodeProfile) -> Result<String, String> {
+    pub fn issue(&self, public_key: PublicKey, profile: &NodeProfile) -> Result<String> {
         let authority = self.authority()?;
         let subject = Subject::of(public_key, profile);
-        authority.issue(&subject, self.clock.now()).map_err(|error| error.to_string())
+        Ok(authority.issue(&subject, self.clock.now())?)
     }
 
     /// Returns the certificate subject of a member, with the names that the state has for it.
@@ -59,12 +60,11 @@ impl Issuer {
     }
 
     /// Returns a certificate of the HTTPS CA that is restricted to these domains and the city's servers.
-    pub fn limited(&self, domains: &[String]) -> Result<String, String> {
+    pub fn limited(&self, domains: &[String]) -> Result<String> {
         let state = self.published.state();
         let servers: Vec<Subject> =
             state.nodes.values().map(|node| Subject::of(node.public_key, &node.profile)).collect();
-        let authority = self.https_authority().map_err(|refusal| refusal.why)?;
-        authority.limited(domains, &servers, self.clock.now()).map_err(|error| error.to_string())
+        Ok(self.https_authority()?.limited(domains, &servers, self.clock.now())?)
     }
 
     /// Returns the CA that issued this node's mesh and HTTPS certificates; `None` if different CAs issued the
@@ -148,21 +148,17 @@ impl Issuer {
         self.city_key(&self.published.state()).is_ok()
     }
 
-    pub(crate) fn authority(&self) -> Result<Authority, String> {
+    pub(crate) fn authority(&self) -> Result<Authority> {
         let state = self.published.state();
         let key = self.city_key(&state)?;
-        let city = state.city.as_ref().ok_or("the city is not initialised")?;
-        Authority::unseal(city.id, &city.ca_certificate, &city.ca_key_sealed, &key)
-            .map(|authority| authority.with_cross_certificates(city.cross_certificates()))
-            .map_err(|error| error.to_string())
+        let city = state.city.as_ref().context("the city is not initialised")?;
+        let authority = Authority::unseal(city.id, &city.ca_certificate, &city.ca_key_sealed, &key)?;
+        Ok(authority.with_cross_certificates(city.cross_certificates()))
     }
 
-    fn city_key(&self, state: &State) -> Result<CityKey, String> {
-        match self.directory.load_city_key_of(key_name(state)) {
-            Ok(Some(key)) => Ok(key),
-            Ok(None) => Err("this node is not a voter and cannot issue certificates".into()),
-            Err(error) => Err(error.to_string()),
-        }
+    fn city_key(&self, state: &State) -> Result<CityKey> {
+        let key = self.directory.load_city_key_of(key_name(state))?;
+        key.context("this node is not a voter and cannot issue certificates")
     }
 
     /// Returns the city key, which decrypts the CA's private key ([`GetCityKey`]). Only voters receive it.

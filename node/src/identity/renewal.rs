@@ -3,7 +3,7 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use anyhow::anyhow;
+use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
 use scp_backend::requests::Request;
 use scp_mesh::{
@@ -63,7 +63,7 @@ pub struct NodeCertificates {
 impl Service for NodeCertificates {
     const NAME: &str = "node-certificates";
 
-    async fn reconcile(&mut self) -> anyhow::Result<()> {
+    async fn reconcile(&mut self) -> Result<()> {
         let stored = self.store_members();
         let Renewal { proposer, issuer, .. } = &self.renewal;
         let clock = &proposer.clock;
@@ -105,8 +105,8 @@ impl Service for NodeCertificates {
             || is_replaced(&state, self.identity.authority_pem())
             || renew::is_due(self.identity.certificate(), clock.now())
         {
-            let renewed = self.renewal.renew(&self.identity).await;
-            let renewed = renewed.map_err(|why| anyhow!("the certificate was not renewed: {why}"))?;
+            let renewed =
+                self.renewal.renew(&self.identity).await.context("the certificate was not renewed")?;
             let has_new_authority = renewed.authority_der() != self.identity.authority_der();
             self.identity = renewed;
             if has_new_authority {
@@ -143,7 +143,7 @@ impl Service for NodeCertificates {
 }
 
 impl NodeCertificates {
-    fn store_members(&mut self) -> anyhow::Result<()> {
+    fn store_members(&mut self) -> Result<()> {
         self.seen = self.renewal.proposer.published.state();
         let is_new = |now: &Arc<Members>| self.members.as_ref().is_none_or(|stored| !stored.is_same(now));
 
@@ -182,54 +182,49 @@ impl Renewal {
         Some(stored)
     }
 
-    async fn renew_https(&self) -> Result<HttpsIdentity, String> {
-        let key = HttpsKey::generate().map_err(|error| error.to_string())?;
+    async fn renew_https(&self) -> Result<HttpsIdentity> {
+        let key = HttpsKey::generate()?;
         let papers = self.certify_https(key.public_half()).await?;
-        let renewed = HttpsIdentity::new(&key, &papers).map_err(|error| error.to_string())?;
-        self.https.replace_https(&renewed).map_err(|error| error.to_string())?;
-        self.directory.store_https(&renewed, &papers.authority).map_err(|error| error.to_string())?;
+        let renewed = HttpsIdentity::new(&key, &papers)?;
+        self.https.replace_https(&renewed)?;
+        self.directory.store_https(&renewed, &papers.authority)?;
         Ok(renewed)
     }
 
-    async fn certify_https(&self, public_half: &[u8]) -> Result<HttpsPapers, String> {
+    async fn certify_https(&self, public_half: &[u8]) -> Result<HttpsPapers> {
         if self.issuer.has_key() {
-            return self.issuer.certify_https(self.proposer.me(), public_half).map_err(|refusal| refusal.why);
+            return Ok(self.issuer.certify_https(self.proposer.me(), public_half)?);
         }
         ask_voters(&self.proposer, CertifyHttps { public_half: Bytes::copy_from_slice(public_half) }).await
     }
 
-    async fn renew(&self, identity: &Identity) -> Result<Identity, String> {
+    async fn renew(&self, identity: &Identity) -> Result<Identity> {
         let renewed = if self.issuer.has_key() {
-            let pem = self.issuer.renew(self.proposer.me()).map_err(|refusal| refusal.why)?;
-            identity.renewed(&pem).map_err(|error| error.to_string())?
+            let pem = self.issuer.renew(self.proposer.me())?;
+            identity.renewed(&pem)?
         } else {
             let mut askable: Vec<_> = self.proposer.raft.status().borrow().voters.iter().copied().collect();
             // Also ask the connected nodes. After a long absence, the voters that this node knows may all be
             // gone.
             askable.extend(self.mesh.connected());
-            renew::renew(&*self.proposer.transport, &askable, identity, ASK_TIMEOUT)
-                .await
-                .map_err(|error| error.to_string())?
+            renew::renew(&*self.proposer.transport, &askable, identity, ASK_TIMEOUT).await?
         };
 
-        self.directory.store(&renewed).map_err(|error| error.to_string())?;
-        self.mesh.reload(renewed.clone()).map_err(|error| error.to_string())?;
-        self.https.replace(&renewed).map_err(|error| error.to_string())?;
+        self.directory.store(&renewed)?;
+        self.mesh.reload(renewed.clone())?;
+        self.https.replace(&renewed)?;
         Ok(renewed)
     }
 }
 
 /// Asks the voters to certify a key, and uses the first that responds.
-pub(crate) async fn ask_voters<R: Request + Clone>(
-    proposer: &Proposer,
-    request: R,
-) -> Result<R::Reply, String> {
+pub(crate) async fn ask_voters<R: Request + Clone>(proposer: &Proposer, request: R) -> Result<R::Reply> {
     let voters = proposer.raft.status().borrow().voters.clone();
-    let mut last_error = "there is no voter to ask".to_owned();
+    let mut last_error = anyhow!("there is no voter to ask");
     for voter in voters {
         match wire::call(&*proposer.transport, voter, request.clone(), ASK_TIMEOUT).await {
             Ok(reply) => return Ok(reply),
-            Err(error) => last_error = error.to_string(),
+            Err(error) => last_error = error.into(),
         }
     }
 

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use anyhow::bail;
 use futures::future::join_all;
 use scp_mesh::CityKey;
 use scp_model::{NodeId, command::ReplaceAuthority};
@@ -24,18 +25,16 @@ pub async fn prepare(
     proposer: &Proposer,
     issuer: &Issuer,
     stolen: Option<NodeId>,
-) -> Result<ReplaceAuthority, String> {
-    proposer.raft.linearizable().await.map_err(|error| error.to_string())?;
+) -> anyhow::Result<ReplaceAuthority> {
+    proposer.raft.linearizable().await?;
     let present = issuer.authority()?;
     let state = proposer.published.state();
 
-    let made = present.successor(proposer.clock.now()).and_then(|(next, cross)| {
-        let key = CityKey::generate()?;
-        Ok((next.seal(&key)?, next, cross, key))
-    });
-    let (key_sealed, next, cross_certificate, key) = made.map_err(|error| error.to_string())?;
+    let (next, cross_certificate) = present.successor(proposer.clock.now())?;
+    let key = CityKey::generate()?;
+    let key_sealed = next.seal(&key)?;
     let authority = next.fingerprint();
-    issuer.directory.store_city_key_of(Some(authority), &key).map_err(|error| error.to_string())?;
+    issuer.directory.store_city_key_of(Some(authority), &key)?;
 
     let voters = proposer.raft.status().borrow().voters.clone();
     let others = state.nodes_up().map(|node| node.id);
@@ -48,7 +47,7 @@ pub async fn prepare(
     if let Some(Err(error)) = stored.first()
         && stored.iter().all(Result::is_err)
     {
-        return Err(format!("no second voter has stored the new key: {error}"));
+        bail!("no second voter has stored the new key: {error}");
     }
 
     let replaces = present.certificate_pem().to_owned();

@@ -291,7 +291,7 @@ impl Nodes for ClusterAccess {
         self.contacts.ask_all().await
     }
 
-    async fn test_alert(&self, alert: &Alert, project: Option<scp_model::ProjectId>) -> Result<(), String> {
+    async fn test_alert(&self, alert: &Alert, project: Option<scp_model::ProjectId>) -> Result<(), Text> {
         let state = self.proposer.published.state();
         let city = state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default();
         let sent_by = state.nodes.get(&self.me()).map(|node| node.profile.name.to_string());

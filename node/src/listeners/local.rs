@@ -142,7 +142,7 @@ async fn init(
     let generated_password = if request.admin_password.is_none() { Some(make_password()) } else { None };
     let password = request.admin_password.or_else(|| generated_password.clone()).unwrap_or_default();
     let hash = password::hash(PasswordCost::default(), &password)
-        .map_err(|why| LifeError::Invalid { field: "admin_password", why })?;
+        .map_err(|error| LifeError::Invalid { field: "admin_password", why: error.to_string() })?;
 
     if query.as_deref() == Some(REQUIRE_ENCRYPTION) {
         daemon.require_encryption().await?;

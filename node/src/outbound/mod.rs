@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use reqwest::{Url, redirect::Policy};
 use scp_backend::requests::TestOutbound;
 use scp_host::{keys::Keyring, outbound};
-use scp_model::encryption::secret::key_of;
+use scp_model::{Text, encryption::secret::key_of};
 use scp_state::State;
 use tokio::{net::TcpStream, time::timeout};
 
@@ -39,17 +39,17 @@ fn unseal(state: &State, keyring: &Keyring, secret: &str) -> Result<String, Unre
 }
 
 /// Tests a connection to an outside destination. Returns the proxy that was used, and the outcome.
-pub(crate) async fn test(request: &TestOutbound) -> (Option<String>, Result<(), String>) {
+pub(crate) async fn test(request: &TestOutbound) -> (Option<String>, Result<(), Text>) {
     let url = match Url::parse(&request.url) {
         Ok(url) => url,
-        Err(error) => return (None, Err(texts::url_invalid(&error).into())),
+        Err(error) => return (None, Err(texts::url_invalid(&error))),
     };
 
     let outcome = match timeout(TEST_TIMEOUT, Box::pin(reach(&url, request.authority.as_deref()))).await {
         Ok(outcome) => outcome.map_err(|error| explained(&error)),
         Err(_) => Err(texts::no_response_within_s(&TEST_TIMEOUT.as_secs())),
     };
-    (outbound::proxy_for(&url).map(|proxy| proxy.url), outcome.map_err(String::from))
+    (outbound::proxy_for(&url).map(|proxy| proxy.url), outcome)
 }
 
 async fn reach(url: &Url, authority: Option<&str>) -> Result<()> {

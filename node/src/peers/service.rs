@@ -17,7 +17,7 @@ use scp_mesh::{
     CityLink, Duplex, JoinRefusal, JoinReply, JoinRequest, Lane, Observer, Refusal, RefusalKind, Service,
     Stranger, StreamHandler, renew,
 };
-use scp_model::{NodeId, ResourceId, VmId, message::Codes};
+use scp_model::{NodeId, ResourceId, Text, VmId, message::Codes};
 use scp_vm::console::ConsoleError;
 
 use super::share_clients;
@@ -31,6 +31,7 @@ use crate::{
         encryption,
         issuer::Issuer,
         second_server::{Listens, SecondServers},
+        succession,
     },
     peers::{
         contacts::Contacts,
@@ -38,14 +39,16 @@ use crate::{
         server_checks::ServerChecks,
         wire::{self, Opening, PeerRequest},
     },
+    texts::worded,
     workloads::{
+        apps::inspect_certificate,
         chunks::{self, Engines},
         disks,
         probes::{self, ProbeCache},
-        reboot, snapshots, vm_capture,
+        reboot, snapshots, upgrade, vm_capture,
         volume_backups::folders,
         volume_capture,
-        volume_checks::{compare, zero},
+        volume_checks::compare,
     },
 };
 
@@ -180,7 +183,7 @@ impl Service for NodeService {
                 let linked = self.cities.load_full().and_then(|cities| cities.open_link(treaty));
                 let no_link = |why: &str| Refusal::new(RefusalKind::NotHere, why);
                 let link = linked.ok_or_else(|| no_link("this node has no link with that city"))?;
-                link.open().await.map(relay).map_err(|why| no_link(&why))
+                link.open().await.map(relay).map_err(|error| no_link(&error.to_string()))
             }
             Opening::Backup { schedule, backup } => {
                 let backups = parts.backups()?;
@@ -239,8 +242,8 @@ impl Parts {
         self.backups.load_full().ok_or_else(starting)
     }
 
-    async fn backup_password(&self, target: &scp_model::Name) -> Result<Result<String, String>, Refusal> {
-        Ok(self.backups()?.current_password(target).await.map_err(|error| error.to_string()))
+    async fn backup_password(&self, target: &scp_model::Name) -> Result<Result<String, Text>, Refusal> {
+        Ok(self.backups()?.current_password(target).await.map_err(|error| Text::of(&error)))
     }
 
     fn databases(&self) -> Result<&Databases, Refusal> {
@@ -295,7 +298,7 @@ impl Parts {
                 request.reply(&volume_capture::sync_here(&self.engines, request.volume).await)
             }
             PeerRequest::TakeSnapshot(request) => {
-                request.reply(&snapshots::answer(proposer, &self.engines, &request).await)
+                request.reply(&worded(snapshots::answer(proposer, &self.engines, &request).await))
             }
             PeerRequest::GetShutdownStage(request) => request.reply(&self.power.stage().borrow()),
             PeerRequest::StoreMail(request) => {
@@ -359,9 +362,9 @@ impl Parts {
         Ok(vm_stats(self.engines.hypervisor.stats(vm).await.map_err(failed)?))
     }
 
-    fn chap_password(&self, export: ResourceId) -> Result<Result<String, String>, Refusal> {
+    fn chap_password(&self, export: ResourceId) -> Result<Result<String, Text>, Refusal> {
         let apps = self.engines.apps.as_ref().ok_or_else(|| not_found("this server exports no volumes"))?;
-        Ok(apps.chap_password(&self.admitter.proposer.published.state(), export))
+        Ok(worded(apps.chap_password(&self.admitter.proposer.published.state(), export)))
     }
 
     async fn run_probes(&self, request: &RunProbes) -> Vec<Outcome> {
@@ -410,26 +413,26 @@ impl Parts {
                 request.reply(&engines.history.as_ref().map(|history| history.readings()).unwrap_or_default())
             }
             NodeRequest::InspectCertificate(request) => {
-                request.reply(&crate::workloads::apps::inspect_certificate(&request.chain, &request.key))
+                request.reply(&worded(inspect_certificate(&request.chain, &request.key)))
             }
             NodeRequest::RunProbes(request) => request.reply(&self.run_probes(&request).await),
             NodeRequest::GetKeyStanding(request) => {
                 request.reply(&encryption::standing(proposer, self.custody()?))
             }
-            NodeRequest::PrepareAuthority(request) => request
-                .reply(&crate::identity::succession::prepare(proposer, &self.issuer, request.stolen).await),
+            NodeRequest::PrepareAuthority(request) => {
+                request.reply(&worded(succession::prepare(proposer, &self.issuer, request.stolen).await))
+            }
             NodeRequest::GetAuthorityInUse(request) => request.reply(&self.issuer.authority_in_use()),
-            NodeRequest::LimitAuthority(request) => request.reply(&self.issuer.limited(&request.domains)),
+            NodeRequest::LimitAuthority(request) => {
+                request.reply(&worded(self.issuer.limited(&request.domains)))
+            }
             NodeRequest::UseHostedVault(request) => {
                 request.reply(&self.vaults()?.use_hosted(request.city.clone(), request.request.clone()).await)
             }
-            NodeRequest::AskPartnerVault(request) => request.reply(
-                &self
-                    .vaults()?
-                    .ask(&request.partner, &request.request)
-                    .await
-                    .map_err(|error| error.to_string()),
-            ),
+            NodeRequest::AskPartnerVault(request) => {
+                let reply = self.vaults()?.ask(&request.partner, &request.request).await;
+                request.reply(&reply.map_err(|error| error.to_string()))
+            }
             NodeRequest::TestBackupTarget(request) => {
                 request.reply(&self.backups()?.test(&request.test).await)
             }
@@ -439,14 +442,14 @@ impl Parts {
             NodeRequest::GetBackupProgress(request) => {
                 request.reply(&self.backups()?.progress(&request.target))
             }
-            NodeRequest::Reboot(request) => request.reply(&reboot::reboot(proposer, request.vms).await),
-            NodeRequest::GetBootId(request) => request.reply(&reboot::boot_id()),
+            NodeRequest::Reboot(request) => {
+                request.reply(&worded(reboot::reboot(proposer, request.vms).await))
+            }
+            NodeRequest::GetBootId(request) => request.reply(&worded(reboot::boot_id())),
             NodeRequest::RebootOnce(request) => {
-                request.reply(&reboot::once(proposer, &request.boot_id, request.vms).await)
+                request.reply(&worded(reboot::once(proposer, &request.boot_id, request.vms).await))
             }
-            NodeRequest::UpgradePackages(request) => {
-                request.reply(&crate::workloads::upgrade::step(&request).await)
-            }
+            NodeRequest::UpgradePackages(request) => request.reply(&worded(upgrade::step(&request).await)),
             NodeRequest::ShutDown(request) => {
                 request.reply(&self.power.start_with_city(request.within_ms).await)
             }
@@ -455,22 +458,24 @@ impl Parts {
             }
             NodeRequest::CheckAudit(request) => request.reply(&self.check_audit().await?),
             NodeRequest::ListDevices(request) => {
-                request.reply(&disks::devices(engines.volumes.as_ref()).await)
+                request.reply(&worded(disks::devices(engines.volumes.as_ref()).await))
             }
-            NodeRequest::AttachDisk(request) => request.reply(
-                &disks::attach(engines.volumes.clone(), proposer, request.source.clone(), request.disk).await,
-            ),
+            NodeRequest::AttachDisk(request) => request.reply(&worded(
+                disks::attach(engines.volumes.clone(), proposer, request.source.clone(), request.disk).await,
+            )),
             NodeRequest::GetChapPassword(request) => request.reply(&self.chap_password(request.export)?),
             NodeRequest::ListShareClients(request) => {
-                request.reply(&share_clients::list(proposer, request.share).await)
+                request.reply(&worded(share_clients::list(proposer, request.share).await))
             }
-            NodeRequest::ZeroDamagedBlocks(request) => request.reply(&zero(volumes()?, request.volume).await),
+            NodeRequest::ZeroDamagedBlocks(request) => {
+                request.reply(&worded(volumes()?.zero_damaged_blocks(request.volume).await))
+            }
             NodeRequest::CompareReplicas(request) => {
-                request.reply(&compare(volumes()?, proposer, &request).await)
+                request.reply(&worded(compare(volumes()?, proposer, &request).await))
             }
-            NodeRequest::FormatDisk(request) => request.reply(
-                &disks::add(engines.volumes.clone(), proposer, request.device.clone(), request.disk).await,
-            ),
+            NodeRequest::FormatDisk(request) => request.reply(&worded(
+                disks::add(engines.volumes.clone(), proposer, request.device.clone(), request.disk).await,
+            )),
         };
 
         reply.map_err(|error| wire::unreadable(&error))

@@ -5,6 +5,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use anyhow::Result;
 use scp_agent::network::networks_here;
 use scp_model::{
     ResourceId,
@@ -14,7 +15,7 @@ use tokio::process::Command;
 
 use crate::consensus::proposer::Proposer;
 
-pub(super) async fn list(proposer: &Proposer, id: ResourceId) -> Result<Vec<IpAddr>, String> {
+pub(super) async fn list(proposer: &Proposer, id: ResourceId) -> Result<Vec<IpAddr>> {
     let state = proposer.published.state();
     let share = state.spec_of::<Volume>(id).and_then(|volume| volume.share).unwrap_or_default();
     let router =
@@ -25,7 +26,7 @@ pub(super) async fn list(proposer: &Proposer, id: ResourceId) -> Result<Vec<IpAd
     let mut ss = Command::new("ss");
     ss.args(["--net", &router.namespace(), "--no-header", "--tcp", "--numeric"]);
     ss.args(["state", "established", "src", &format!("{address}:{NFS_PORT}")]);
-    let listing = scp_host::program::run(&mut ss).await.map_err(|error| error.to_string())?;
+    let listing = scp_host::program::run(&mut ss).await?;
 
     let peers = listing.lines().filter_map(|line| line.split_whitespace().last()?.parse::<SocketAddr>().ok());
     Ok(peers.map(|peer| peer.ip().to_canonical()).collect())

@@ -66,7 +66,7 @@ scp_backend::requests! {
         [63] SyncShare { volume: ResourceId } -> Result<(), String>;
         /// Takes a snapshot of volumes whose heads are on the node.
         [237] TakeSnapshot { vm: Option<VmId>, volumes: Vec<ResourceId>, owner: SnapshotOwner }
-            -> Result<Option<TakenSnapshot>, String>;
+            -> Result<Option<TakenSnapshot>, Text>;
         /// Fetches the stage of the node's shutdown.
         [82] GetShutdownStage {} -> crate::workloads::shutdown::Stage;
         /// Stores this node's share of a new secret, before that becomes the city's secret.

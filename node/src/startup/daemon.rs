@@ -259,7 +259,7 @@ impl Daemon {
     /// The disks of this server, also before it is in a city.
     pub async fn devices(&self) -> Result<Vec<Device>, LifeError> {
         let devices = disks::devices(self.server.engines.volumes.as_ref()).await;
-        devices.map_err(|why| LifeError::Invalid { field: "disk", why })
+        devices.map_err(|error| LifeError::Invalid { field: "disk", why: error.to_string() })
     }
 
     /// Implements `scpctl init`.

@@ -22,6 +22,8 @@ use scp_backend::ServiceHealth;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::texts::explained;
+
 /// A background task of a node. It runs in rounds, each of which is one call of `reconcile`.
 pub trait Service: Send + 'static {
     /// The service's name in logs, metrics and `scpctl status`.
@@ -109,7 +111,7 @@ impl Services {
             return;
         };
 
-        let error = format!("{error:#}");
+        let error = String::from(explained(&error));
         if health.error.as_ref() != Some(&error) {
             tracing::warn!(service, %error, "the service failed, and is retried");
         }

@@ -11,7 +11,7 @@ use scp_backend::ByteStream;
 use scp_database::Databases;
 use scp_mesh::{Lane, Refusal, RefusalKind, Transport};
 use scp_model::{
-    Digest, ImageId, NodeId,
+    Digest, ImageId, NodeId, Text,
     image::{CHUNK_BYTES, Firmware, ImageContent},
 };
 use scp_vm::{ChunkSource, Connections, Driver, DriverError, Hypervisor, Images, images::TakeError};
@@ -69,7 +69,7 @@ pub trait ImageStore: Send + Sync + 'static {
         Ok(())
     }
     /// The firmware that boots a local image, or why none does, if that can be determined.
-    async fn firmware(&self, _image: ImageId) -> Option<Result<Firmware, String>> {
+    async fn firmware(&self, _image: ImageId) -> Option<Result<Firmware, Text>> {
         None
     }
     /// Progress of an upload's conversion in percent, or `None` unless it is being converted.
@@ -94,7 +94,7 @@ impl ImageStore for Images {
         self.remove(image).await.map(drop)
     }
 
-    async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>> {
+    async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, Text>> {
         Self::firmware(self, image).await
     }
 

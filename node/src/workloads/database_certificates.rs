@@ -88,14 +88,12 @@ impl DatabaseCertificates {
         let key = HttpsKey::generate()?;
         let public_half = Bytes::copy_from_slice(key.public_half());
         let signed = if self.issuer.has_key() {
-            self.issuer
-                .certify_database(self.proposer.me(), database, &public_half)
-                .map_err(|error| error.why)
+            self.issuer.certify_database(self.proposer.me(), database, &public_half)?
         } else {
-            ask_voters(&self.proposer, CertifyDatabase { database, public_half }).await
+            ask_voters(&self.proposer, CertifyDatabase { database, public_half }).await?
         };
 
-        let certificate = HttpsIdentity::new(&key, &signed.map_err(anyhow::Error::msg)?)?;
+        let certificate = HttpsIdentity::new(&key, &signed)?;
         self.databases.set_certificate(database, certificate.pem())?;
         Ok(certificate)
     }

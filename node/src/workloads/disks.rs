@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use anyhow::{Context, Result};
 use scp_model::{
     DiskId,
     node::disk::{Device, DiskSeen, DiskSource},
@@ -13,8 +14,8 @@ use crate::consensus::proposer::Proposer;
 const NO_VOLUMES: &str = "this server runs no VMs, and keeps no volumes";
 
 /// The disks of this server.
-pub async fn devices(volumes: Option<&Arc<Volumes>>) -> Result<Vec<Device>, String> {
-    volumes.ok_or(NO_VOLUMES)?.devices().await
+pub async fn devices(volumes: Option<&Arc<Volumes>>) -> Result<Vec<Device>> {
+    Ok(volumes.context(NO_VOLUMES)?.devices().await?)
 }
 
 /// Formats an unused disk of this server. The work finishes even if the caller stops waiting.
@@ -23,11 +24,11 @@ pub async fn add(
     proposer: &Proposer,
     device: String,
     disk: DiskId,
-) -> Result<(DiskId, DiskSeen), String> {
-    let volumes = volumes.ok_or(NO_VOLUMES)?;
+) -> Result<(DiskId, DiskSeen)> {
+    let volumes = volumes.context(NO_VOLUMES)?;
     let known = proposer.published.state().disks_on(proposer.me()).map(|(disk, _)| disk).collect();
     let adding = tokio::spawn(async move { volumes.add_disk(&device, disk, &known).await });
-    adding.await.map_err(|error| error.to_string())?
+    Ok(adding.await??)
 }
 
 /// Attaches a LUN or a logical volume as a disk of this server.
@@ -36,9 +37,9 @@ pub async fn attach(
     proposer: &Proposer,
     source: DiskSource,
     disk: DiskId,
-) -> Result<(DiskId, DiskSeen), String> {
-    let volumes = volumes.ok_or(NO_VOLUMES)?;
+) -> Result<(DiskId, DiskSeen)> {
+    let volumes = volumes.context(NO_VOLUMES)?;
     let known = proposer.published.state().disks_on(proposer.me()).map(|(disk, _)| disk).collect();
     let adding = tokio::spawn(async move { volumes.attach_disk(&source, disk, &known).await });
-    adding.await.map_err(|error| error.to_string())?
+    Ok(adding.await??)
 }

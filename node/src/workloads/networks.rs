@@ -275,14 +275,15 @@ impl TenantNetworks {
     }
 
     /// Waits until an instance's port has been configured on this node.
-    pub async fn await_port(&self, port: ResourceId) -> Result<(), String> {
+    pub async fn await_port(&self, port: ResourceId) -> std::io::Result<()> {
         let mut in_force = self.in_force.subscribe();
         let has_port = |in_force: &InForce| in_force.instance_ports.contains(&port);
         if let Ok(Ok(_)) = timeout(IN_FORCE_WITHIN, in_force.wait_for(has_port)).await {
             return Ok(());
         }
 
-        Err(self.in_force.borrow().trouble.clone().unwrap_or_else(|| "its port is not on this server".into()))
+        let trouble = self.in_force.borrow().trouble.clone();
+        Err(std::io::Error::other(trouble.unwrap_or_else(|| "its port is not on this server".into())))
     }
 
     /// Connects an application instance's network interface to its port.

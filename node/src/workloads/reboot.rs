@@ -2,6 +2,7 @@
 
 use std::{fs, time::Duration};
 
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::join_all;
 use scp_backend::LeftVms;
 use scp_host::program::{self, Limit};
@@ -27,31 +28,31 @@ const GUESTS: &str = "/etc/default/libvirt-guests";
 /// because it stays the same when a container restarts.
 const BOOT_ID: &str = "/run/scp-boot-id";
 
-pub(crate) fn boot_id() -> Result<String, String> {
+pub(crate) fn boot_id() -> Result<String> {
     // Only the first call after a boot creates the link.
     let created = std::os::unix::fs::symlink(uuid::Uuid::new_v4().to_string(), BOOT_ID);
     match fs::read_link(BOOT_ID) {
         Ok(id) => Ok(id.display().to_string()),
-        Err(error) => Err(format!("{BOOT_ID}: {}", created.err().unwrap_or(error))),
+        Err(error) => Err(created.err().unwrap_or(error)).context(BOOT_ID),
     }
 }
 
 /// Reboots the server, unless the request predates the last boot.
-pub(crate) async fn once(proposer: &Proposer, ordered_for: &str, vms: LeftVms) -> Result<(), String> {
+pub(crate) async fn once(proposer: &Proposer, ordered_for: &str, vms: LeftVms) -> Result<()> {
     if boot_id()? == ordered_for { reboot(proposer, vms).await } else { Ok(()) }
 }
 
 /// Requests a reboot. Returns when systemd has accepted the request, or the reason why it has not.
-pub async fn reboot(proposer: &Proposer, vms: LeftVms) -> Result<(), String> {
+pub async fn reboot(proposer: &Proposer, vms: LeftVms) -> Result<()> {
     if let Some(why) = guests_begin_by_themselves() {
-        return Err(why);
+        bail!(why);
     }
 
     if vms == LeftVms::Wait {
         announce(proposer).await;
     }
 
-    let by_hand = |why| format!("this server cannot be restarted through systemd: {why}. Restart it by hand");
+    let by_hand = |why| anyhow!("this server cannot be restarted through systemd: {why}. Restart it by hand");
     systemctl("reboot").await.map_err(by_hand)?;
 
     if vms == LeftVms::Wait {
@@ -67,14 +68,10 @@ pub async fn reboot(proposer: &Proposer, vms: LeftVms) -> Result<(), String> {
     Ok(())
 }
 
-pub(crate) async fn systemctl(verb: &str) -> Result<(), String> {
-    let output = program::output(Command::new("systemctl").arg(verb), Limit::PROGRESS).await;
-    let output = output.map_err(|error| error.to_string())?;
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
-    }
+pub(crate) async fn systemctl(verb: &str) -> Result<()> {
+    let output = program::output(Command::new("systemctl").arg(verb), Limit::PROGRESS).await?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
 }
 
 /// Announces the reboot, so that the other nodes leave this server's VMs on it.

@@ -20,11 +20,7 @@ const RUNNING_SCRIPT: &str = "/var/lib/scp-upgrade/upgrade";
 const PROXY_SETTINGS: &str = "/run/scp-upgrade.conf";
 const PROXY_AUTHORITIES: &str = "/run/scp-upgrade.pem";
 
-pub(crate) async fn step(request: &UpgradePackages) -> Result<Status, String> {
-    run(request).await.map_err(|error| error.to_string())
-}
-
-async fn run(request: &UpgradePackages) -> io::Result<Status> {
+pub(crate) async fn step(request: &UpgradePackages) -> io::Result<Status> {
     let mut script = RUNNING_SCRIPT;
     if matches!(request.step, Step::Prepare | Step::PrepareOffline) {
         // Only the packaged binary can be upgraded. This check also keeps test cities from changing their host's packages.

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use scp_backend::requests::{CompareReplicas, Differences};
 use scp_model::{Digest, Epoch, NodeId, ResourceId, volume::Contents};
 use scp_vm::Images;
@@ -91,24 +91,20 @@ impl Service for ImageRepair {
     }
 }
 
-pub(crate) async fn zero(volumes: &Volumes, volume: ResourceId) -> Result<Vec<u64>, String> {
-    volumes.zero_damaged_blocks(volume).await.map_err(|error| error.to_string())
-}
-
 pub(crate) async fn compare(
     volumes: &Volumes,
     proposer: &Proposer,
     request: &CompareReplicas,
-) -> Result<Option<Differences>, String> {
+) -> Result<Option<Differences>> {
     let CompareReplicas { volume, revision, offset } = *request;
     let before = proposer.published.state();
-    let status = before.storage.volumes.get(&volume).ok_or("the volume does not exist")?;
+    let status = before.storage.volumes.get(&volume).context("the volume does not exist")?;
     let peer = |node: NodeId| Some((node, before.nodes.get(&node)?.profile.mesh_address.ip()));
     let peers: Vec<Peer> =
         status.in_sync().filter(|node| status.is_current(*node)).filter_map(peer).collect();
     let (offsets, next) = match volumes.compare_replicas(volume, &peers, offset).await {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(None),
-        compared => compared.map_err(|error| error.to_string())?,
+        compared => compared?,
     };
 
     if offsets.is_empty() {
@@ -118,11 +114,11 @@ pub(crate) async fn compare(
     let after = proposer.published.state();
     let current = after.storage.volumes.get(&volume);
     if current.is_none_or(|current| current.revision != revision || current.head != status.head) {
-        return Err("its head or its replicas changed meanwhile".into());
+        bail!("its head or its replicas changed meanwhile");
     }
 
     if status.head.is_none() && status.contents == Contents::MayDiffer {
-        return Err("it has not been opened since a crash; start its VM".into());
+        bail!("it has not been opened since a crash; start its VM");
     }
 
     Ok(Some((offsets, next)))

@@ -19,7 +19,7 @@ use scp_backend::{
 };
 use scp_model::{
     Actor, Answer, Command, Digest, ImageId, JoinTokenId, NodeId, ProjectId, Proposal, Report, RequestId,
-    ResourceId, ResourceKey, Timestamp, VmId,
+    ResourceId, ResourceKey, Text, Timestamp, VmId,
     app::InstanceKey,
     command::RemoveNode,
     compliance::approval::ApprovalNeed,
@@ -220,8 +220,8 @@ impl Nodes for DryCluster {
         self.real.contacts().await
     }
 
-    async fn test_alert(&self, _: &Alert, _: Option<ProjectId>) -> Result<(), String> {
-        self.deny().map_err(|error| error.to_string())
+    async fn test_alert(&self, _: &Alert, _: Option<ProjectId>) -> Result<(), Text> {
+        self.deny().map_err(|error| Text::of(&error))
     }
 
     async fn servers_there(&self, nodes: Vec<NodeId>) -> BTreeSet<NodeId> {
@@ -292,7 +292,7 @@ impl Storage for DryCluster {
         self.deny()
     }
 
-    async fn firmware(&self, _: ImageId) -> Option<Result<Firmware, String>> {
+    async fn firmware(&self, _: ImageId) -> Option<Result<Firmware, Text>> {
         None
     }
 

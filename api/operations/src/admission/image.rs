@@ -6,7 +6,7 @@ use scp_api_core::{
 };
 use scp_client::{problem::Code, v1::Problem};
 use scp_model::{
-    Command, ImageId, Kind, ProjectId, ResourceId, Subject, Unit,
+    Command, ImageId, Kind, ProjectId, ResourceId, Subject, Text, Unit,
     command::{CreateImage, ImageChange, RegisterImage},
     compliance::holding::Holding,
     image::{Firmware, ImageContent, Pending, Visibility},
@@ -60,14 +60,14 @@ pub fn action_for(visibility: Visibility) -> Action {
 /// not boot from the image.
 pub fn firmware(
     asked: Option<Firmware>,
-    found: Option<Result<Firmware, String>>,
+    found: Option<Result<Firmware, Text>>,
 ) -> (Firmware, Option<String>) {
     match (asked, found) {
         (Some(Firmware::Bios), Some(Ok(Firmware::Uefi))) => {
             (Firmware::Bios, Some("it starts by UEFI only, and not by BIOS".into()))
         }
         (asked, Some(Ok(found))) => (asked.unwrap_or(found), None),
-        (asked, Some(Err(why))) => (asked.unwrap_or_default(), Some(why)),
+        (asked, Some(Err(why))) => (asked.unwrap_or_default(), Some(why.into())),
         (asked, None) => (asked.unwrap_or_default(), None),
     }
 }

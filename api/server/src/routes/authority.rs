@@ -8,11 +8,8 @@ use scp_api_core::{
     call::{Answer, Call},
     view::node_reference,
 };
-use scp_backend::{
-    ClusterError,
-    requests::{GetAuthorityInUse, NodeRequest, PrepareAuthority, QUICK, Request},
-};
-use scp_model::{Command, NodeId, Rejection, Subject};
+use scp_backend::requests::{GetAuthorityInUse, NodeRequest, PrepareAuthority, QUICK, Request};
+use scp_model::{Command, NodeId, Rejection, Subject, Text};
 
 use super::node;
 use crate::{
@@ -70,22 +67,18 @@ pub(crate) async fn replace_authority(mut call: Call, Body(body): Body<v1::Autho
 /// Sends a request that needs the CA's private key, trying each Raft voter in turn.
 pub(crate) async fn ask_a_voter<T, R>(call: &Call, request: R) -> Result<T, Problem>
 where
-    R: Request<List = NodeRequest, Reply = Result<T, String>> + Clone,
+    R: Request<List = NodeRequest, Reply = Result<T, Text>> + Clone,
     NodeRequest: From<R>,
 {
     let mut voters = call.cluster().agreement().voters;
     voters.retain(|voter| call.state.nodes.get(voter).is_some_and(|node| node.is_up()));
 
-    let mut last = "no voter is up".to_owned();
+    let mut last = Text::from("no voter is up");
     for voter in voters {
-        match call
-            .cluster()
-            .call(voter, request.clone(), QUICK)
-            .await
-            .map_err(|error: ClusterError| error.to_string())
-        {
+        match call.cluster().call(voter, request.clone(), QUICK).await {
             Ok(Ok(reply)) => return Ok(reply),
-            Ok(Err(why)) | Err(why) => last = why,
+            Ok(Err(why)) => last = why,
+            Err(error) => last = Text::of(&error),
         }
     }
 

@@ -59,8 +59,8 @@ pub(crate) async fn test_outbound(call: Call, Body(body): Body<v1::OutboundTest>
             let destination = url.clone();
             checks.push(async move {
                 let reply = call.cluster().call(id, request, SLOW).await;
-                let (proxy, outcome) = reply.unwrap_or_else(|error| (None, Err(error.to_string())));
-                v1::OutboundCheck { node, destination, proxy, failure: outcome.err() }
+                let (proxy, outcome) = reply.unwrap_or_else(|error| (None, Err(Text::of(&error))));
+                v1::OutboundCheck { node, destination, proxy, failure: outcome.err().map(String::from) }
             });
         }
     }

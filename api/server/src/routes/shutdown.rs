@@ -74,6 +74,6 @@ pub(crate) async fn shut_down_city(
 
 async fn shut_down(call: &Call, node: NodeId, within_ms: u64) -> v1::NodeShutdown {
     let reply = call.cluster().call(node, ShutDown { within_ms }, STEP_TIMEOUT).await;
-    let error = reply.unwrap_or_else(|error| Err(error.to_string())).err();
+    let error = reply.unwrap_or_else(|error| Err(scp_model::Text::of(&error))).err().map(String::from);
     v1::NodeShutdown { node: view::node_reference(&call.state, node), error }
 }

@@ -21,7 +21,7 @@ use scp_backend::{
     requests::{NodeRequest, Request},
 };
 use scp_model::{
-    Answer, Digest, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Timestamp, VmId,
+    Answer, Digest, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Text, Timestamp, VmId,
     health::{
         alert::Alert,
         impact::{Departure, Impact},
@@ -117,7 +117,7 @@ impl Nodes for TestCluster {
         BTreeMap::new()
     }
 
-    async fn test_alert(&self, _: &Alert, _: Option<scp_model::ProjectId>) -> Result<(), String> {
+    async fn test_alert(&self, _: &Alert, _: Option<scp_model::ProjectId>) -> Result<(), Text> {
         Err("this server sends no warnings".into())
     }
 
@@ -199,7 +199,7 @@ impl Storage for TestCluster {
         lacks("images")
     }
 
-    async fn firmware(&self, _: ImageId) -> Option<Result<Firmware, String>> {
+    async fn firmware(&self, _: ImageId) -> Option<Result<Firmware, Text>> {
         None
     }
 

@@ -8,7 +8,7 @@ use scp_backend::{
 };
 use scp_mesh::Lane;
 use scp_model::{
-    Digest, ImageId, NodeId, ResourceId, VmId,
+    Digest, ImageId, NodeId, ResourceId, Text, VmId,
     image::{CHUNK_BYTES, Firmware, Image, ImageContent},
     volume::snapshot::{SnapshotOwner, TakenSnapshot},
 };
@@ -72,7 +72,7 @@ impl Storage for ClusterAccess {
         Err(failure)
     }
 
-    async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>> {
+    async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, Text>> {
         self.engines.images.firmware(image).await
     }
 

@@ -260,7 +260,7 @@ impl AcmeOrders {
 }
 
 fn inspected(issued: &scp_router::acme::Issued) -> Result<Issued> {
-    let (inspected, _hosts) = inspect_certificate(&issued.chain, &issued.key).map_err(anyhow::Error::msg)?;
+    let (inspected, _hosts) = inspect_certificate(&issued.chain, &issued.key)?;
     Ok(inspected)
 }
 

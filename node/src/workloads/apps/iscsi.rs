@@ -17,6 +17,7 @@ use super::Applications;
 use crate::{
     consensus::{freshness, machine::Published, proposer::Proposer},
     startup::services::Service,
+    texts::worded,
 };
 
 /// Interval between reconciliations. It is short because it adds to the duration of a failover.
@@ -25,13 +26,13 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Applications {
     /// The CHAP password of an export.
-    pub fn chap_password(&self, state: &State, export: ResourceId) -> Result<String, String> {
+    pub fn chap_password(&self, state: &State, export: ResourceId) -> Result<String> {
         let known_export = state.resources.get(&ResourceKey { kind: Kind::IscsiExport, id: export });
         let (project, created_at) = known_export
             .and_then(|resource| Some((resource.project?, resource.created_at)))
-            .ok_or("this server does not know the export yet: repeat the request")?;
+            .context("this server does not know the export yet: repeat the request")?;
         let name = KeyName { project, resource: export };
-        self.volumes.keys().chap_password(name, created_at.0).map_err(|locked| locked.to_string())
+        Ok(self.volumes.keys().chap_password(name, created_at.0)?)
     }
 }
 
@@ -72,7 +73,11 @@ impl IscsiProcesses {
         let size_mib = state.spec_of::<Volume>(volume)?.size_mib;
         let head_socket = self.apps.volumes.paths().guest_socket(volume);
         let head = Server { volume, epoch, size_mib, head_socket, local_use: scp_share::LocalUse::None };
-        Some(IscsiTarget { head, address: export.address?, password: self.apps.chap_password(state, id) })
+        Some(IscsiTarget {
+            head,
+            address: export.address?,
+            password: worded(self.apps.chap_password(state, id)),
+        })
     }
 
     async fn serve(&self, state: &State) -> Result<()> {

@@ -222,7 +222,7 @@ impl Applications {
     async fn networks_with(&self, port: ResourceId) -> io::Result<&TenantNetworks> {
         let networks =
             self.networks.as_deref().ok_or_else(|| io::Error::other("this server has no tenant networks"))?;
-        networks.await_port(port).await.map_err(io::Error::other)?;
+        networks.await_port(port).await?;
         Ok(networks)
     }
 
@@ -353,8 +353,8 @@ fn find_support() -> AppSupport {
 
 /// Parses a certificate chain and its key. Returns them in the form that the state stores, with the host
 /// names that the certificate is valid for.
-pub fn inspect_certificate(chain: &str, key: &str) -> Result<(Issued, Vec<String>), String> {
-    let inspected = scp_router::inspect(chain, key).map_err(|error| error.to_string())?;
+pub fn inspect_certificate(chain: &str, key: &str) -> io::Result<(Issued, Vec<String>)> {
+    let inspected = scp_router::inspect(chain, key)?;
     let issued = Issued {
         chain: inspected.chain,
         key: key.to_owned(),

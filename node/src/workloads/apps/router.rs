@@ -197,11 +197,11 @@ impl RouterCertificates {
         let key = HttpsKey::generate()?;
         let public_half = Bytes::copy_from_slice(key.public_half());
         let signed = if self.issuer.has_key() {
-            self.issuer.certify_router(self.proposer.me(), name, &public_half).map_err(|error| error.why)
+            self.issuer.certify_router(self.proposer.me(), name, &public_half)?
         } else {
-            ask_voters(&self.proposer, CertifyRouter { name: name.to_owned(), public_half }).await
+            ask_voters(&self.proposer, CertifyRouter { name: name.to_owned(), public_half }).await?
         };
-        Ok(HttpsIdentity::new(&key, &signed.map_err(anyhow::Error::msg)?)?)
+        Ok(HttpsIdentity::new(&key, &signed)?)
     }
 
     fn publish(&self) -> Result<()> {

@@ -24,7 +24,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use scp_backend::requests::ShutDown;
 use scp_host::program::{self, Limit};
-use scp_model::NodeId;
+use scp_model::{NodeId, Text};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::watch,
@@ -86,7 +86,7 @@ impl Shutdown {
     }
 
     /// Starts a shutdown together with the rest of the city. A later request can shorten the deadline.
-    pub async fn start_with_city(&self, within_ms: u64) -> Result<(), String> {
+    pub async fn start_with_city(&self, within_ms: u64) -> Result<(), Text> {
         let deadline = Instant::now() + Duration::from_millis(within_ms);
         if self.order.borrow().is_none() && system_state().await.is_none_or(|state| state == "offline") {
             return Err("this server cannot be powered off, because systemd does not run on it".into());
@@ -174,7 +174,7 @@ impl Shutdown {
         // Wait a little, so that the other nodes can still read our final stage.
         sleep_until(deadline.min(Instant::now() + 2 * POLL_INTERVAL)).await;
         if let Err(why) = systemctl("poweroff").await {
-            tracing::error!(why, "the shutdown cannot power off this server");
+            tracing::error!(%why, "the shutdown cannot power off this server");
         }
         sleep_until(deadline).await;
     }

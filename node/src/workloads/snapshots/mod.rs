@@ -63,9 +63,9 @@ pub(crate) fn answer<'a>(
     proposer: &Proposer,
     engines: &Engines,
     order: &'a TakeSnapshot,
-) -> BoxFuture<'a, Result<Option<TakenSnapshot>, String>> {
+) -> BoxFuture<'a, io::Result<Option<TakenSnapshot>>> {
     let snapshots = Snapshots::new(proposer, engines);
-    Box::pin(async move { snapshots.take_here(order).await.map_err(|error| error.to_string()) })
+    Box::pin(async move { snapshots.take_here(order).await })
 }
 
 impl Snapshots {
@@ -144,15 +144,12 @@ impl Snapshots {
         Err(failure)
     }
 
-    async fn attempt(&self, order: TakeSnapshot) -> Result<Option<TakenSnapshot>, String> {
+    async fn attempt(&self, order: TakeSnapshot) -> anyhow::Result<Option<TakenSnapshot>> {
         let state = self.proposer.published.state();
         let head = order.volumes.iter().find_map(|id| state.storage.volumes.get(id)?.head);
         match head.map(|head| head.node).filter(|node| *node != self.proposer.me()) {
-            None => answer(&self.proposer, &self.engines, &order).await,
-            Some(node) => {
-                let reply = wire::call(&*self.proposer.transport, node, order, ANSWER_TIMEOUT).await;
-                reply.map_err(|error| error.to_string())?
-            }
+            None => Ok(answer(&self.proposer, &self.engines, &order).await?),
+            Some(node) => Ok(wire::call(&*self.proposer.transport, node, order, ANSWER_TIMEOUT).await??),
         }
     }
 

@@ -25,7 +25,7 @@ use scp_client::{
     v1::{self, CityUpgrade, Problem},
 };
 use scp_model::{
-    Name, NodeId, Subject,
+    Name, NodeId, Subject, Text,
     operation::{OperationKind, OperationUpdate, STAGE, Workflow},
 };
 use scp_workflow::{
@@ -239,7 +239,7 @@ impl<'a> Server<'a> {
         &self,
         step: Step,
         limit: Duration,
-    ) -> std::result::Result<std::result::Result<Status, String>, ClusterError> {
+    ) -> std::result::Result<std::result::Result<Status, Text>, ClusterError> {
         let operation = self.run.record().expect("an upgrade needs level 4, so it has a record").id;
         self.run.call.cluster().call(self.id, UpgradePackages { operation, step }, limit).await
     }
@@ -249,7 +249,7 @@ impl<'a> Server<'a> {
         until(&self.host, &self.node.name, &self.remedy(), || async {
             let status = match self.send(step, QUICK).await {
                 Ok(Ok(status)) => status,
-                Ok(Err(why)) => return Ok(Err(why)),
+                Ok(Err(why)) => return Ok(Err(why.into())),
                 Err(_) => {
                     self.check_membership().await?;
                     return Ok(Err("waiting for scpd".into()));

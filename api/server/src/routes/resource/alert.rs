@@ -106,5 +106,6 @@ pub(crate) async fn test(call: Call, Path(name): Path<String>) -> Answer {
     }
 
     let alert = Alert::of(&resource.spec).expect("it was looked for among its kind");
-    call.ok(&v1::AlertTest { failure: call.cluster().test_alert(alert, resource.project).await.err() })
+    let sent = call.cluster().test_alert(alert, resource.project).await;
+    call.ok(&v1::AlertTest { failure: sent.err().map(String::from) })
 }

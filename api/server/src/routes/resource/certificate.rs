@@ -69,7 +69,7 @@ pub(super) async fn inspected(
     let parsed = call.cluster().call(call.cluster().node(), request, QUICK).await?;
 
     let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-    let checked = parsed.map_err(Text::from).and_then(|(issued, hosts)| {
+    let checked = parsed.and_then(|(issued, hosts)| {
         if !hosts.iter().any(|covered| covered == host || Some(covered) == wildcard.as_ref()) {
             return Err(texts::certificate_for_not_for(&hosts.join(", "), &host));
         }

@@ -50,23 +50,21 @@ impl Signatory for Signer<'_> {
         }
     }
 
-    fn verify(&self, party: &Party, signed: &Signed, text: &str) -> Result<(), String> {
-        let authority = certificate::from_pem(&party.authority).map_err(|error| error.to_string())?;
+    fn verify(&self, party: &Party, signed: &Signed, text: &str) -> Result<(), Box<dyn std::error::Error>> {
+        let authority = certificate::from_pem(&party.authority)?;
         if certificate::fingerprint(&authority) != party.key {
             return Err("the key that is named is not that of the authority".into());
         }
 
-        let bytes = |text: &str| BASE64.decode(text.as_bytes()).map_err(|error| error.to_string());
-        let leaf = certificate::issued_by(&bytes(&signed.certificate)?, &authority);
-        let leaf = leaf.map_err(|error| error.to_string())?;
+        let bytes = |text: &str| BASE64.decode(text.as_bytes());
+        let leaf = certificate::issued_by(&bytes(&signed.certificate)?, &authority)?;
         let at: Time = signed.at.parse()?;
         if !leaf.is_valid_at(at.0) {
             return Err("its certificate was not valid on that day".into());
         }
 
-        let signature =
-            Signature::from_slice(&bytes(&signed.signature)?).map_err(|error| error.to_string())?;
-        let key = VerifyingKey::from_bytes(&leaf.public_key.0).map_err(|error| error.to_string())?;
+        let signature = Signature::from_slice(&bytes(&signed.signature)?)?;
+        let key = VerifyingKey::from_bytes(&leaf.public_key.0)?;
         let message = [DOMAIN, text.as_bytes()].concat();
         key.verify_strict(&message, &signature).map_err(|_| "the text is not the one that was signed".into())
     }

@@ -17,7 +17,7 @@ impl Service for Leavers {
     const RETRY_PAUSE_MAX: Duration = INTERVAL;
 
     async fn reconcile(&mut self) -> anyhow::Result<()> {
-        self.0.recheck_users().await.map_err(anyhow::Error::msg)
+        Ok(self.0.recheck_users().await?)
     }
 
     async fn wait(&mut self) {

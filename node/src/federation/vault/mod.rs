@@ -143,7 +143,8 @@ impl Vaults {
     pub async fn ask(&self, partner: &Name, request: &VaultRequest) -> Result<VaultReply, VaultError> {
         let state = self.proposer.published.state();
         let now = self.proposer.clock.now();
-        let (treaty, _) = state.vault_treaty(partner, now).map_err(VaultError::Unreachable)?;
+        let (treaty, _) =
+            state.vault_treaty(partner, now).map_err(|why| VaultError::Unreachable(why.into()))?;
         let question = CityQuestion { treaty: treaty.id, path: PATH.into(), headers: HeaderMap::new() };
 
         let body = scp_codec::encode(VERSION, request).map_err(failed)?;

@@ -150,7 +150,7 @@ async fn enter_city(daemon: Arc<Daemon>, client: &Client, action: Action) -> Res
             }
 
             if let Err(warning) = client.configure_new_city(&country).await {
-                done.warnings.push(warning);
+                done.warnings.push(warning.into());
             }
             Ok(done)
         }

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use scp_backend::probe::{HttpCheck, Outcome, ShareUsage};
 use scp_host::gateway::Stream;
 use scp_model::{
-    Name, ResourceId, Text,
+    Name, ResourceId,
     app::{InstanceKey, order::InstanceRun},
     message,
     verdict::{
@@ -122,7 +122,7 @@ impl Applications {
         };
         match logins.check_directory(name).await {
             Ok(()) => Outcome::Passed,
-            Err(why) => Outcome::Failed(Text::of(&why)),
+            Err(why) => Outcome::Failed(why),
         }
     }
 

@@ -58,7 +58,8 @@ async fn a_vm_says_how_its_guest_ends_and_when_its_hardware_changes() {
     city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10, "vm": "web" })).await.ok();
     city.place(&id);
 
-    let (act, change) = ("POST /v1/vms/web/actions", "PATCH /v1/vms/web");
+    let act = "POST /v1/vms/web/actions";
+    let change = "PATCH /v1/vms/web";
     let cases = [
         (act, json!({ "action": "hard_reboot" }), "interrupts: VM web restarts as after a power cut"),
         (act, json!({ "action": "power_off" }), "interrupts: VM web stops as in a power cut"),
@@ -108,10 +109,8 @@ async fn ports_and_networks_name_the_traffic_that_changes() {
     let ports = city.get("member", "/v1/ports").await.ok();
     let name = ports["items"][0]["name"].as_str().expect("the VM has a port");
     let change = format!("PATCH /v1/ports/{name}");
-    let (cut_off, open) = (
-        format!("interrupts: Port {name} passes no"),
-        format!("leaves_open: Port {name} loses its firewall"),
-    );
+    let cut_off = format!("interrupts: Port {name} passes no");
+    let open = format!("leaves_open: Port {name} loses its firewall");
 
     let disable = json!({ "settings": { "enabled": false } });
     let groups = json!({ "security_groups": ["default", "mail"] });
@@ -136,7 +135,8 @@ async fn a_load_balancer_names_the_clients_that_it_gains_and_loses() {
         city.post("member", "/v1/load-balancers", balancer).await.ok();
     }
 
-    let (tcp, http) = ("PATCH /v1/load-balancers/mail", "PATCH /v1/load-balancers/front");
+    let tcp = "PATCH /v1/load-balancers/mail";
+    let http = "PATCH /v1/load-balancers/front";
     let staff = |networks: Value| json!({ "staff_only": { "networks": networks } });
     let cases = [
         (tcp, json!({ "port": 20026 }), "interrupts: Load balancer mail no longer listens at port 20025."),
@@ -169,7 +169,8 @@ async fn a_disposable_application_restarts_without_an_interruption() {
     go_live(&city);
     city.post("member", "/v1/apps/shop/tasks", json!({ "command": "true" })).await.ok();
 
-    let (change, release) = ("PATCH /v1/apps/shop", "changes: Application shop gets a new release.");
+    let change = "PATCH /v1/apps/shop";
+    let release = "changes: Application shop gets a new release.";
     let cases = [
         (change, json!({ "restart": true }), release),
         (change, json!({ "env": { "A": "1" } }), release),
@@ -192,7 +193,8 @@ async fn an_accepted_login_reaches_the_data_until_it_is_forgotten() {
     status.logins.last_number = 1;
     city.cluster.reset(state);
 
-    let (change, accept) = ("PATCH /v1/apps/shop", json!({ "accept_logins": [1] }));
+    let change = "PATCH /v1/apps/shop";
+    let accept = json!({ "accept_logins": [1] });
     check(&city, [(change, accept.clone(), "leaves_open: The login with legacy then reaches")]).await;
     patch(&city, "member", "/v1/apps/shop", accept).await;
     let forget = json!({ "forget_logins": ["legacy"] });
@@ -215,8 +217,8 @@ async fn a_database_names_the_sessions_and_guarantees_that_end() {
         json!({ "user": user("the first long password"), "public": { "allow": ["198.51.100.0/24"] } });
     patch(&city, "member", "/v1/databases/ledger", setup).await;
 
-    let (change, rotate) =
-        ("PATCH /v1/databases/ledger", json!({ "rotate": user("the second long password") }));
+    let change = "PATCH /v1/databases/ledger";
+    let rotate = json!({ "rotate": user("the second long password") });
     let plain = json!({ "public": { "allow": ["198.51.100.0/24"], "requires_tls": false } });
     let cases = [
         (change, json!({ "read_only": { "reports": true } }), "interrupts: The sessions of reports in"),

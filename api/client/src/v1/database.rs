@@ -61,7 +61,7 @@ pub struct Database {
     /// Port for read-only connections, served by replicas if there are any.
     pub read_port: u16,
     pub users: Vec<String>,
-    /// Those of the users who read all tables and change nothing.
+    /// The subset of `users` that may read all tables and change nothing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub read_only_users: Vec<String>,
     /// Users whose former password is still valid.

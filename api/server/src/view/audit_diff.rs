@@ -22,7 +22,7 @@ use super::{
 };
 use crate::v1;
 
-/// Who reads the entries, and for which projects.
+/// The caller who reads audit entries, and the projects that the caller asks about.
 pub(crate) struct Reader<'a> {
     pub(crate) state: &'a State,
     pub(crate) identity: &'a Identity,

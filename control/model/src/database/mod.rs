@@ -176,7 +176,7 @@ pub struct Database {
     /// Moments that stay restorable beyond [`BACKUP_RETENTION_MS`].
     #[serde(default, with = "Since::<5>")]
     pub kept_moments: BTreeSet<Timestamp>,
-    /// Those of the `users` who read all tables and change nothing.
+    /// The subset of `users` that may read all tables and change nothing.
     #[serde(default, with = "Since::<5>")]
     pub read_only_users: BTreeSet<Name>,
 }

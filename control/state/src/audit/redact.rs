@@ -94,7 +94,8 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
             Some(Command::AddProjectKey(add))
         }
         Command::NoteLogins(note) => {
-            let (scans, seen) = Default::default();
+            let scans = Default::default();
+            let seen = Default::default();
             Some(Command::NoteLogins(Box::new(NoteLogins { scans, seen, ..**note })))
         }
         Command::ChangeTarget(change) => emptied_target(change.clone()).map(Command::ChangeTarget),

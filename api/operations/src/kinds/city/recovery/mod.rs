@@ -180,7 +180,7 @@ impl Recovery<'_> {
     }
 
     /// Clears the backup target's pending-recovery state as soon as its repositories have been listed.
-    /// That lets new backups of the restored services start, even while other objects still wait.
+    /// New backups of the restored services can then start, even while other objects still wait.
     async fn end_pending_recovery(&mut self, plan: &[LostObject]) -> Result<(), Problem> {
         let Some(target) = self.run.call.state.backups.lineage.recovery.clone() else { return Ok(()) };
         let is_unlisted =

@@ -129,23 +129,26 @@ impl Local {
     pub async fn knock(&self) -> Result<()> {
         match tokio::net::UnixStream::connect(&self.socket).await {
             Ok(_) => Ok(()),
-            Err(error) => Err(self.absent(&error.to_string(), true)),
+            Err(error) => Err(self.absent(&error, true)),
         }
     }
 
     fn unreachable(&self, error: &reqwest::Error) -> CliError {
-        self.absent(&root_cause(error), error.is_connect())
+        self.absent(error, error.is_connect())
     }
 
-    fn absent(&self, reason: &str, is_connect: bool) -> CliError {
+    fn absent(&self, cause: &(dyn std::error::Error + 'static), is_connect: bool) -> CliError {
         let error = CliError::new(
             Exit::Unavailable,
             "unreachable",
             format!("scpd does not answer on {}", self.socket.display()),
         )
-        .because(reason);
+        .because(root_cause(cause));
 
-        if reason.contains("ermission denied") {
+        let is_denied = std::iter::successors(Some(cause), |&cause| cause.source())
+            .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
+            .any(|cause| cause.kind() == std::io::ErrorKind::PermissionDenied);
+        if is_denied {
             return CliError { exit: Exit::Denied, ..error }.remedy("the socket is root's: run it with sudo");
         }
         if is_connect {

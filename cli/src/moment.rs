@@ -6,15 +6,17 @@ use jiff::{
 };
 use scp_client::v1::Time;
 
+use crate::error::ValueError;
+
 const EXAMPLES: &str = "write for example 14:29, \"yesterday 14:29\", \"2026-03-01 14:29\", \"2 hours ago\" or 2026-03-01T14:29:00Z";
 
 /// Parses a point in time to restore to.
-pub fn moment(text: &str) -> Result<Time, String> {
+pub fn moment(text: &str) -> Result<Time, ValueError> {
     past_moment(text, &Timestamp::now().to_zoned_datetime(user_zone()?))
 }
 
 /// Parses a time of day or of the week, which may be in the future.
-pub fn recurring(text: &str) -> Result<Time, String> {
+pub fn recurring(text: &str) -> Result<Time, ValueError> {
     parse(text, &Timestamp::now().to_zoned_datetime(user_zone()?)).and_then(|at| to_time(&at))
 }
 
@@ -36,19 +38,21 @@ fn shown_in(time: Time, zone: &TimeZone) -> String {
 }
 
 /// `TZ`, or else this machine's zone. A mistyped `TZ` is an error: falling back to UTC would restore the wrong hour.
-fn user_zone() -> Result<TimeZone, String> {
+fn user_zone() -> Result<TimeZone, ValueError> {
     TimeZone::try_system().or_else(|_| match std::env::var("TZ") {
-        Ok(name) => Err(format!("TZ={name} is not a time zone; list them with: timedatectl list-timezones")),
+        Ok(name) => {
+            Err(format!("TZ={name} is not a time zone; list them with: timedatectl list-timezones").into())
+        }
         Err(_) => Ok(TimeZone::UTC),
     })
 }
 
-fn to_time(at: &ZonedDateTime) -> Result<Time, String> {
+fn to_time(at: &ZonedDateTime) -> Result<Time, ValueError> {
     let ms = u64::try_from(at.timestamp().as_millisecond()).map_err(|_| "this is before 1970")?;
     Ok(Time(scp_model::Timestamp(ms)))
 }
 
-fn past_moment(text: &str, now: &ZonedDateTime) -> Result<Time, String> {
+fn past_moment(text: &str, now: &ZonedDateTime) -> Result<Time, ValueError> {
     let at = parse(text, now)?;
     // Reject input without a date if it resolves to the future. A user who types "23:50" shortly after
     // midnight, or "Friday", means a past time, but the parser picks the upcoming one.
@@ -61,13 +65,14 @@ fn past_moment(text: &str, now: &ZonedDateTime) -> Result<Time, String> {
             "{} is in the future; add the date, for example \"{example} {}\"",
             at.strftime("%F %T %Z"),
             at.strftime("%H:%M")
-        ));
+        )
+        .into());
     }
 
     to_time(&at)
 }
 
-fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
+fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, ValueError> {
     let text = text.trim();
     let (text, zone) = split_zone(text, now.time_zone())?;
 
@@ -88,7 +93,7 @@ fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
 
     // Parse again with a slightly different UTC offset. If the instant is the same, as for "2 hours ago" or
     // "14:29 UTC", the time zone is irrelevant. Otherwise the text is a local time.
-    let nearby = Offset::from_seconds(offset.seconds() + 1).map_err(|error| error.to_string())?;
+    let nearby = Offset::from_seconds(offset.seconds() + 1)?;
     if read_at(nearby)?.timestamp() == at.timestamp() {
         return Ok(at.with_time_zone(zone));
     }
@@ -97,7 +102,7 @@ fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
 }
 
 /// Splits off a trailing time zone, as in `13:29 Europe/Lisbon`.
-fn split_zone<'a>(text: &'a str, default: &TimeZone) -> Result<(&'a str, TimeZone), String> {
+fn split_zone<'a>(text: &'a str, default: &TimeZone) -> Result<(&'a str, TimeZone), ValueError> {
     match text.rsplit_once(' ') {
         Some((rest, name)) if name.contains('/') && name.starts_with(char::is_alphabetic) => {
             let zone = TimeZone::get(name).map_err(|_| format!("{name} is not a time zone"))?;
@@ -109,7 +114,7 @@ fn split_zone<'a>(text: &'a str, default: &TimeZone) -> Result<(&'a str, TimeZon
 
 /// Finds the instant at which the clocks in `zone` show the date and time of `at`. Fails if a change of the clocks
 /// repeats or skips that time.
-fn resolve_local_time(at: &ZonedDateTime, zone: &TimeZone) -> Result<ZonedDateTime, String> {
+fn resolve_local_time(at: &ZonedDateTime, zone: &TimeZone) -> Result<ZonedDateTime, ValueError> {
     let wall_clock = at.datetime();
     let name = zone.iana_name().unwrap_or("your time zone");
     let written = wall_clock.strftime("%F %T");
@@ -120,15 +125,15 @@ fn resolve_local_time(at: &ZonedDateTime, zone: &TimeZone) -> Result<ZonedDateTi
 
     match zone.to_ambiguous_timestamp(wall_clock).offset() {
         AmbiguousOffset::Unambiguous { .. } => {
-            wall_clock.to_zoned_datetime(zone.clone()).map_err(|error| error.to_string())
+            Ok(wall_clock.to_zoned_datetime(zone.clone())?)
         }
         AmbiguousOffset::Fold { before, after } => Err(format!(
             "{written} occurs twice in {name}, because the clocks go back; write {} for the first or {} for the second",
             with_offset(before),
             with_offset(after)
-        )),
+        ).into()),
         AmbiguousOffset::Gap { .. } => {
-            Err(format!("{written} does not exist in {name}, because the clocks go forward"))
+            Err(format!("{written} does not exist in {name}, because the clocks go forward").into())
         }
     }
 }
@@ -141,7 +146,7 @@ mod tests {
     fn read(text: &str) -> Result<String, String> {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         let now = "2026-07-01T13:00:00Z".parse::<Timestamp>().unwrap().to_zoned_datetime(zone);
-        past_moment(text, &now).map(|time| time.to_string())
+        past_moment(text, &now).map(|time| time.to_string()).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -1,16 +1,20 @@
 //! Parses sizes, durations and limits: `512MiB`, `2Gi`, `0,5G`, `90m`, `unlimited`.
 
 use scp_client::{
-    input::{quantity, text::plain},
+    input::{
+        quantity::{self, SizeError},
+        text::plain,
+    },
     v1::QUOTA_MAX,
 };
+use scp_model::Text;
 
-use crate::output::Out;
+use crate::{error::ValueError, output::Out};
 
 /// Parses a size of at least one mebibyte.
-pub fn mib(text: &str) -> Result<u64, String> {
-    match size(text)? {
-        0 => Err(format!("{text:?} is less than 1 MiB (no unit: MiB)")),
+pub fn mib(text: &str) -> Result<u64, ValueError> {
+    match quantity::size_mib(text)? {
+        0 => Err(format!("{text:?} is less than 1 MiB (no unit: MiB)").into()),
         mib => Ok(mib),
     }
 }
@@ -32,7 +36,7 @@ pub struct Disk {
 /// Smallest plausible disk size. No commonly installed system fits on less.
 const DISK_MIB_USUAL: u64 = 1024;
 
-pub fn disk(text: &str) -> Result<Disk, String> {
+pub fn disk(text: &str) -> Result<Disk, ValueError> {
     Ok(Disk { mib: mib(text)?, has_unit: text.chars().any(char::is_alphabetic) })
 }
 
@@ -54,16 +58,18 @@ impl Disk {
 }
 
 /// Parses a project's limit in MiB, which may also be zero or unlimited.
-pub fn mib_limit(text: &str) -> Result<u64, String> {
-    if is_unlimited(text) { Ok(QUOTA_MAX) } else { size(text) }
+pub fn mib_limit(text: &str) -> Result<u64, SizeError> {
+    if is_unlimited(text) { Ok(QUOTA_MAX) } else { quantity::size_mib(text) }
 }
 
 /// Parses a project's limit on a count, which may also be zero or unlimited.
-pub fn limit(text: &str) -> Result<u64, String> {
+pub fn limit(text: &str) -> Result<u64, Text> {
     if is_unlimited(text) {
         return Ok(QUOTA_MAX);
     }
-    plain(text).parse().map_err(|_| format!("{text:?} is not a number: write for example 20, 0 or unlimited"))
+    plain(text)
+        .parse()
+        .map_err(|_| format!("{text:?} is not a number: write for example 20, 0 or unlimited").into())
 }
 
 /// Whether `text` means unlimited, as OpenStack and others write it.
@@ -71,25 +77,21 @@ fn is_unlimited(text: &str) -> bool {
     ["-1", "unlimited", "none", "max"].contains(&plain(text).to_lowercase().as_str())
 }
 
-fn size(text: &str) -> Result<u64, String> {
-    quantity::size_mib(text).map_err(|error| error.to_string())
-}
-
-pub fn seconds(text: &str) -> Result<u64, String> {
+pub fn seconds(text: &str) -> Result<u64, Text> {
     quantity::seconds(text)
-        .ok_or_else(|| format!("{text:?} is not a duration: write for example 90s, 15m, 24h or 7d"))
+        .ok_or_else(|| format!("{text:?} is not a duration: write for example 90s, 15m, 24h or 7d").into())
 }
 
 /// Parses a timeout in seconds, which is at most a day.
-pub fn timeout(text: &str) -> Result<u64, String> {
+pub fn timeout(text: &str) -> Result<u64, Text> {
     Some(seconds(text)?).filter(|seconds| *seconds <= 86_400).ok_or_else(|| "the longest wait is 24h".into())
 }
 
 /// Parses a percentage from `150` or `150%`.
-pub fn percent(text: &str) -> Result<u32, String> {
+pub fn percent(text: &str) -> Result<u32, Text> {
     let typed = plain(text);
     let number = typed.strip_suffix('%').unwrap_or(&typed).trim_end();
-    number.parse().map_err(|_| format!("{text:?} is not a percentage: write for example 150 or 150%"))
+    number.parse().map_err(|_| format!("{text:?} is not a percentage: write for example 150 or 150%").into())
 }
 
 #[cfg(test)]
@@ -114,7 +116,7 @@ mod tests {
             ("2\u{a0}GiB", 2048),
             ("1073741824B", 1024),
         ] {
-            assert_eq!(mib(text), Ok(expected), "{text}");
+            assert_eq!(mib(text).expect(text), expected, "{text}");
         }
 
         for bad in [
@@ -139,10 +141,10 @@ mod tests {
 
     #[test]
     fn a_size_with_two_meanings_is_refused_with_both() {
-        let error = mib("1.024M").unwrap_err();
+        let error = mib("1.024M").unwrap_err().to_string();
         assert!(error.contains("1024M") && error.contains("1.0240M"), "{error}");
         assert!(mib("1,024 M").is_err() && mib("1.€").is_err());
-        assert_eq!(mib("1.0240G"), Ok(1048));
+        assert_eq!(mib("1.0240G").unwrap(), 1048);
     }
 
     #[test]

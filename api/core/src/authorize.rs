@@ -45,7 +45,7 @@ impl WithToken {
 
     /// Checks that the token permits an action that its owner may perform. The error says what the token
     /// lacks.
-    fn permits(&self, action: Action, rule: &Rule, scope: Scope) -> Result<(), String> {
+    fn permits(&self, action: Action, rule: &Rule, scope: Scope) -> Result<(), Text> {
         let TokenLimits { project, role, is_read_only } = self.limits;
         if action == Action::ApiTokenManage {
             return Err("a login: no API token makes or revokes tokens".into());
@@ -61,12 +61,12 @@ impl WithToken {
             return Ok(());
         }
         if let Some(project) = project.filter(|project| scope != Scope::Project(*project)) {
-            return Err(format!("an API token for more than project {project}"));
+            return Err(format!("an API token for more than project {project}").into());
         }
 
         match (role, rule.project) {
             (Some(role), Some(least)) if role < least => {
-                Err(format!("an API token with the role {least:?}").to_lowercase())
+                Err(format!("an API token with the role {least:?}").to_lowercase().into())
             }
             (Some(_), None) => Err("an API token without a role: it may what its owner may".into()),
             (Some(_), Some(_)) | (None, _) => Ok(()),
@@ -309,7 +309,7 @@ pub fn authorize(identity: &Identity, action: Action, scope: Scope) -> Result<()
     }
 
     let permitted = token.map_or(Ok(()), |token| token.permits(action, &rule, scope));
-    permitted.map_err(|needs| Denial { needs: needs.into(), by_token: true })
+    permitted.map_err(|needs| Denial { needs, by_token: true })
 }
 
 /// Authorises a user of another city. Their roles apply as in their own city, except that they see only the

@@ -50,10 +50,10 @@ pub fn new_secret() -> String {
 }
 
 /// Reads base32, also in lower case, in groups, or padded.
-pub fn read_secret(text: &str) -> Result<TotpSecret, String> {
+pub fn read_secret(text: &str) -> Result<TotpSecret, &'static str> {
     let bytes = BASE32_NOPAD.decode(text.replace([' ', '='], "").to_ascii_uppercase().as_bytes()).ok();
     let secret = bytes.filter(|bytes| TotpSecret::BYTES.contains(&bytes.len())).map(TotpSecret);
-    secret.ok_or_else(|| "is not base32 of 16 to 64 bytes".into())
+    secret.ok_or("is not base32 of 16 to 64 bytes")
 }
 
 /// Returns the TOTP time step for which `code` is valid. The previous and the next step are accepted too, to

@@ -52,7 +52,7 @@ impl<T: Translation + Default> Api<T> {
     }
 
     /// On the leader, disables the LDAP users who have left the directory, and updates the roles of the remaining ones.
-    pub fn recheck_users(&self) -> futures::future::BoxFuture<'static, Result<(), String>> {
+    pub fn recheck_users(&self) -> futures::future::BoxFuture<'static, Result<(), scp_model::Text>> {
         Box::pin(crate::providers::users::recheck_all(Server {
             shared: self.shared.clone(),
             door: Door::Local,

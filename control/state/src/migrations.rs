@@ -108,9 +108,9 @@ impl State {
     }
 
     /// The best destination: one with a replica of the VM's disk, then the one with the most free memory.
-    pub fn migration_target(&self, vm: &Vm) -> Result<NodeId, String> {
+    pub fn migration_target(&self, vm: &Vm) -> Result<NodeId, Text> {
         if let Some(why) = self.why_not_live(vm) {
-            return Err(why.into());
+            return Err(why);
         }
 
         let root = self.root_of(vm.id).and_then(|root| self.storage.volumes.get(&root));
@@ -130,9 +130,9 @@ impl State {
         };
         let obstacles: Vec<Text> = others().filter_map(describe).take(NODES_NAMED_MAX).collect();
         if obstacles.is_empty() {
-            return Err(texts::there_no_other_node().into());
+            return Err(texts::there_no_other_node());
         }
-        Err(Text::clauses(&obstacles).into())
+        Err(Text::clauses(&obstacles))
     }
 
     /// Number of recent failed attempts to migrate the VM from its current placement.

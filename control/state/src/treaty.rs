@@ -115,7 +115,7 @@ pub trait Signatory {
     fn party(&self, controller: &str) -> Party;
     fn sign(&self, text: &str) -> Signed;
     /// Whether `signed` is that party's signature of `text`; if not, the reason.
-    fn verify(&self, party: &Party, signed: &Signed, text: &str) -> Result<(), String>;
+    fn verify(&self, party: &Party, signed: &Signed, text: &str) -> Result<(), Box<dyn std::error::Error>>;
 }
 
 /// Writes and signs a treaty for another city to accept.
@@ -299,7 +299,7 @@ impl Document {
             let verified = signed
                 .ok_or("it is missing".into())
                 .and_then(|signature| signer.verify(party, signature, text));
-            verified.map_err(|why| TreatyError::Signature { city: party.city.clone(), why })
+            verified.map_err(|why| TreatyError::Signature { city: party.city.clone(), why: why.to_string() })
         };
 
         let mut unsigned = Self { accepted: None, ..self.clone() };

@@ -4,7 +4,7 @@
 //! volumes could be restored.
 
 use scp_model::{
-    Name, NodeId, ProjectId, ResourceId, Subject, Timestamp,
+    Name, NodeId, ProjectId, ResourceId, Subject, Text, Timestamp,
     backup::{
         target::{BackupTarget, ChangeTarget, TargetChange, TargetLocation, TargetSetup},
         vault::{ChangeVault, Vault, VaultChange},
@@ -52,16 +52,16 @@ impl State {
     }
 
     /// The treaty with a city, if it allows backups now; otherwise the reason.
-    pub fn vault_treaty(&self, city: &Name, now: Timestamp) -> Result<(&Resource, &Treaty), String> {
+    pub fn vault_treaty(&self, city: &Name, now: Timestamp) -> Result<(&Resource, &Treaty), Text> {
         let Some((resource, treaty)) = self.each::<Treaty>().find(|(resource, _)| resource.name == *city)
         else {
-            return Err(format!("there is no treaty with {city}"));
+            return Err(format!("there is no treaty with {city}").into());
         };
         if !treaty.questions.contains(&Question::Backups) {
-            return Err(texts::treaty_with_does_not_allow(&city).into());
+            return Err(texts::treaty_with_does_not_allow(&city));
         }
         if !treaty.is_in_force(now) {
-            return Err(texts::treaty_with_suspended_or_has(&city).into());
+            return Err(texts::treaty_with_suspended_or_has(&city));
         }
         Ok((resource, treaty))
     }
@@ -74,7 +74,7 @@ impl State {
 
         let treaty = match self.vault_treaty(partner, now) {
             Ok((_, treaty)) => treaty,
-            Err(why) => return Some(why),
+            Err(why) => return Some(why.into()),
         };
 
         if subject == Subject::City {

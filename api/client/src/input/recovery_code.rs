@@ -85,7 +85,7 @@ pub fn key_text(key: PublicKey) -> String {
 
 /// Parses the public key of a recovery code. Rejects an invalid or weak key, because a secret encrypted to it
 /// could be decrypted by nobody, or by anybody.
-pub fn parse_key(text: &str) -> Result<PublicKey, String> {
+pub fn parse_key(text: &str) -> Result<PublicKey, Text> {
     let bytes = text.parse::<Digest>().ok().map(|digest| digest.0);
     let valid = bytes.filter(|bytes| VerifyingKey::from_bytes(bytes).is_ok_and(|key| !key.is_weak()));
     valid.map(PublicKey).ok_or_else(|| "is not an Ed25519 public key in 64 hex digits".into())

@@ -30,13 +30,22 @@ impl std::fmt::Display for Time {
     }
 }
 
-impl std::str::FromStr for Time {
-    type Err = String;
+/// Why a text is not a [`Time`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TimeError {
+    #[error(transparent)]
+    Syntax(#[from] time::error::Parse),
+    #[error("is before 1970")]
+    TooEarly,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let at = OffsetDateTime::parse(text, &Rfc3339).map_err(|error| error.to_string())?;
+impl std::str::FromStr for Time {
+    type Err = TimeError;
+
+    fn from_str(text: &str) -> Result<Self, TimeError> {
+        let at = OffsetDateTime::parse(text, &Rfc3339)?;
         let ms = at.to_offset(UtcOffset::UTC).unix_timestamp_nanos() / 1_000_000;
-        u64::try_from(ms).map(|ms| Self(Timestamp(ms))).map_err(|_| "is before 1970".to_owned())
+        u64::try_from(ms).map(|ms| Self(Timestamp(ms))).map_err(|_| TimeError::TooEarly)
     }
 }
 

@@ -21,13 +21,13 @@ pub fn address(text: &str) -> Result<IpAddr, Text> {
 }
 
 /// Parses a MAC address such as `02:00:00:00:00:01`, also with dashes.
-pub fn mac(text: &str) -> Result<Mac, String> {
+pub fn mac(text: &str) -> Result<Mac, Text> {
     let bytes = text
         .trim()
         .split([':', '-'])
         .map(|byte| if byte.len() == 2 { u8::from_str_radix(byte, 16).ok() } else { None });
     let bytes = bytes.collect::<Option<Vec<u8>>>().and_then(|bytes| Mac::try_from(bytes).ok());
-    bytes.ok_or_else(|| format!("{text:?} is not a hardware address, as 02:00:00:00:00:01 is"))
+    bytes.ok_or_else(|| format!("{text:?} is not a hardware address, as 02:00:00:00:00:01 is").into())
 }
 
 pub fn addresses(field: &str, texts: &[String], invalid: &mut Invalid) -> Option<BTreeSet<IpAddr>> {

@@ -39,13 +39,13 @@ fn choose(
     record: AppRecord<'_>,
     now: &Template,
     number: u64,
-) -> Result<(u64, Template), String> {
+) -> Result<(u64, Template), Text> {
     let name = &record.resource.name;
     let list = format!("scpctl app releases {name}");
     let mut were_live = record.status.releases.iter().rev().filter(|(_, release)| release.phase.was_live());
     if number != 0 {
         let found = were_live.find(|(candidate, _)| **candidate == number);
-        let missing = || format!("release {number} was never live, or is not kept: {list}");
+        let missing = || format!("release {number} was never live, or is not kept: {list}").into();
         return found.map(|(_, release)| (number, restored(state, now, release))).ok_or_else(missing);
     }
 
@@ -57,6 +57,7 @@ fn choose(
             "release {number} differs only in its size, shares or databases, which this rollback would keep. \
              For older code, give the number of its release: {list}"
         )
+        .into()
     })
 }
 

@@ -138,7 +138,7 @@ impl Issuer {
         let issuer = settings.issuer().ok_or("it is not an OpenID provider")?.trim_end_matches('/');
         let builder = server.shared.options.http_client.ok_or("this server has no HTTP client")?;
         let builder = builder(Some(settings.ca.as_str()).filter(|pem| !pem.is_empty()))
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| Text::of(&error))?;
         let http = builder.https_only(true).redirect(Policy::none()).timeout(TIMEOUT).build();
         let http = http.map_err(|error| with_causes(&error))?;
 

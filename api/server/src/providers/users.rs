@@ -161,24 +161,25 @@ pub(crate) async fn check_exclusions(state: &State, provider: &Opened, now: Time
 }
 
 /// On the leader, compares all LDAP users with their directories.
-pub(crate) async fn recheck_all(server: Server) -> Result<(), String> {
+pub(crate) async fn recheck_all(server: Server) -> Result<(), Text> {
     let cluster = &server.shared.cluster;
     if cluster.leader() != Some(cluster.node()) {
         return Ok(());
     }
 
-    let state = cluster.read(Consistency::Stale).await.map_err(|error| error.to_string())?.state;
+    let state = cluster.read(Consistency::Stale).await.map_err(|error| Text::of(&error))?.state;
     let mut outcome = Ok(());
     for name in super::ldap_names(&state) {
         if let Err(error) = recheck(&server, &state, &name).await {
-            outcome = Err(format!("leavers keep their access: {error}. See: scpctl directory test {name}"));
+            outcome =
+                Err(format!("leavers keep their access: {error}. See: scpctl directory test {name}").into());
         }
     }
 
     outcome
 }
 
-async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), String> {
+async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), Text> {
     let cluster = &*server.shared.cluster;
     let provider = Opened::named(server, state, name).map_err(|problem| problem.detail)?;
     let mut connection = Connection::open(&provider).await?;
@@ -196,7 +197,7 @@ async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), Strin
             Err(error) => {
                 // Test the connection. If it still works, skip only this account; otherwise stop checking this directory's users.
                 connection.check_bases().await?;
-                outcome = Err(error.into());
+                outcome = Err(error);
                 None
             }
         };
@@ -204,7 +205,7 @@ async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), Strin
         if let Some(change) = change
             && let Err(problem) = commit(cluster, Actor::Leader(cluster.node()), change).await
         {
-            outcome = Err(problem.detail.into());
+            outcome = Err(problem.detail);
         }
     }
 

@@ -21,6 +21,7 @@ use scp_api_core::{
     slots::overloaded,
 };
 use scp_backend::internal;
+use scp_model::Text;
 use tokio::time::sleep;
 use tower::ServiceExt;
 use uuid::Uuid;
@@ -122,18 +123,18 @@ fn each(
     Ok(requests)
 }
 
-pub(super) fn changing_method(word: &str) -> Result<Method, String> {
+pub(super) fn changing_method(word: &str) -> Result<Method, Text> {
     match word {
         "POST" => Ok(Method::POST),
         "PUT" => Ok(Method::PUT),
         "PATCH" => Ok(Method::PATCH),
         "DELETE" => Ok(Method::DELETE),
-        other => Err(format!("{} is none of POST, PUT, PATCH, DELETE", shown(other))),
+        other => Err(format!("{} is none of POST, PUT, PATCH, DELETE", shown(other)).into()),
     }
 }
 
 /// Builds the individual request for a change, or returns the invalid field and the reason.
-fn alone(change: Change) -> Result<HttpRequest, (&'static str, String)> {
+fn alone(change: Change) -> Result<HttpRequest, (&'static str, Text)> {
     let method = changing_method(&change.method).map_err(|why| ("method", why))?;
     let mut request = HttpRequest::builder().method(method).uri(change.path);
     if let Some(key) = change.idempotency_key {
@@ -147,7 +148,7 @@ fn alone(change: Change) -> Result<HttpRequest, (&'static str, String)> {
         }
         None => HttpBody::empty(),
     };
-    request.body(body).map_err(|error| ("path", format!("makes no request: {error}")))
+    request.body(body).map_err(|error| ("path", format!("makes no request: {error}").into()))
 }
 
 /// Executes a change, and returns its outcome as one line.

@@ -1,5 +1,7 @@
 //! The route of [dry runs](scp_api_core::dry_run).
 
+use std::fmt::Display;
+
 use axum::{
     body::Bytes,
     extract::{FromRequest, FromRequestParts, Request as HttpRequest, State as RouterState},
@@ -88,13 +90,15 @@ fn parse_all(given: Vec<v1::DryRunRequest>) -> Result<Vec<Request>, Problem> {
 }
 
 fn parse(at: usize, request: v1::DryRunRequest) -> Result<Request, Problem> {
-    let invalid = |field: &str, why: String| Problem::invalid_field(&format!("requests[{at}].{field}"), why);
-    let method = changing_method(&request.method).map_err(|why| invalid("method", why))?;
-    let target = request.path.parse::<Uri>().map_err(|error| invalid("path", error.to_string()))?;
+    let invalid = |field: &str, why: &dyn Display| {
+        Problem::invalid_field(&format!("requests[{at}].{field}"), Text::of(why))
+    };
+    let method = changing_method(&request.method).map_err(|why| invalid("method", &why))?;
+    let target = request.path.parse::<Uri>().map_err(|error| invalid("path", &error))?;
 
     let mut headers = HeaderMap::new();
     if let Some(tag) = request.if_match {
-        let tag = HeaderValue::try_from(tag).map_err(|error| invalid("if_match", error.to_string()))?;
+        let tag = HeaderValue::try_from(tag).map_err(|error| invalid("if_match", &error))?;
         headers.insert(header::IF_MATCH, tag);
     }
 

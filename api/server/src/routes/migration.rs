@@ -57,9 +57,8 @@ fn destination(call: &Call, vm: &Vm, wanted: Option<&str>) -> Result<NodeId, Pro
         // a retry.
         (None, Some(migration)) => Some(migration.to),
         (None, None) => {
-            let refusal =
-                |why: String| Unusable::from(scp_model::texts::cannot_move_live(&vm.spec.name, &why));
-            invalid.take("vm", call.state.migration_target(vm).map_err(refusal))
+            let target = call.state.migration_target(vm);
+            invalid.take("vm", target.map_err(|why| scp_model::texts::cannot_move_live(&vm.spec.name, &why)))
         }
     };
 

@@ -25,11 +25,14 @@ pub(crate) async fn change_city_settings(mut call: Call, Body(body): Body<v1::Se
     }
 
     let mut invalid = Invalid::default();
-    let mut checked =
-        |field, text: &Option<String>, check: fn(&str) -> Result<String, String>| match text.as_deref()? {
-            "" => Some(String::new()),
-            text => invalid.take(field, check(text)),
-        };
+    let time_zone = body.time_zone.as_deref().and_then(|name| match name {
+        "" => Some(String::new()),
+        name => invalid.take("time_zone", time_zone::checked(name)),
+    });
+    let locale = body.locale.as_deref().and_then(|text| match text {
+        "" => Some(String::new()),
+        text => invalid.take("locale", locale::checked(text)),
+    });
 
     let change = SettingsChange {
         evacuation_delay_s: body.evacuation_delay_s,
@@ -42,8 +45,8 @@ pub(crate) async fn change_city_settings(mut call: Call, Body(body): Body<v1::Se
         update_window_h: body.update_window_h,
         updates_now: body.updates_now,
         restricts_hosts: body.restricts_hosts,
-        time_zone: checked("time_zone", &body.time_zone, time_zone::checked),
-        locale: checked("locale", &body.locale, locale::checked),
+        time_zone,
+        locale,
     };
 
     for (field, value, range) in change.values() {

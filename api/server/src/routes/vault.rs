@@ -15,7 +15,7 @@ use scp_backend::{
     vault::{Listing, STATE, VaultReply, VaultRequest},
 };
 use scp_model::{
-    Command, Name, NodeId,
+    Command, Name, NodeId, Text,
     backup::vault::{ChangeVault, VaultChange, VaultSettings},
     compliance::residency::DataClass,
 };
@@ -118,9 +118,9 @@ pub(crate) async fn set_vault(
 
     let class = |text: &String| match text.parse::<DataClass>() {
         Ok(class) if class > covered => {
-            Err(format!("the treaty with {city} covers no more than {covered} data"))
+            Err(Text::from(format!("the treaty with {city} covers no more than {covered} data")))
         }
-        parsed => parsed.map_err(|error| error.to_string()),
+        parsed => parsed.map_err(|error| Text::of(&error)),
     };
 
     let classes = match body.classes {

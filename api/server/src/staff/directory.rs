@@ -183,7 +183,7 @@ pub(super) async fn start_oidc(
 }
 
 /// Checks that a refresh token can serve for all rechecks. Some providers accept it only once, or not from this client.
-async fn check_reusable(state: &State, issuer: &Issuer, token: &str) -> Result<(), String> {
+async fn check_reusable(state: &State, issuer: &Issuer, token: &str) -> Result<(), Text> {
     let bytes_max =
         if state.level >= Level::FIFTH { REFRESH_TOKEN_BYTES_MAX } else { LEVEL_4_REFRESH_TOKEN_BYTES_MAX };
 
@@ -191,7 +191,9 @@ async fn check_reusable(state: &State, issuer: &Issuer, token: &str) -> Result<(
         return Err("the provider has issued no refresh token".into());
     }
     if token.len() > bytes_max {
-        return Err(format!("the refresh token has {} bytes, and at most {bytes_max} fit", token.len()));
+        return Err(
+            format!("the refresh token has {} bytes, and at most {bytes_max} fit", token.len()).into()
+        );
     }
 
     issuer.refresh(token).await?.ok_or("the refresh token yields no ID token")?;
@@ -217,7 +219,7 @@ pub(super) async fn finish_oidc(
         let issuer = Issuer::discover(server, &provider).await?;
         let (account, token) = issuer.redeem(redirect_uri, &code, pending).await?;
         let reusable = check_reusable(state, &issuer, &token).await.inspect_err(|cause| {
-            tracing::warn!(directory = %provider.name, cause, "a staff login lasts only five minutes");
+            tracing::warn!(directory = %provider.name, cause = cause.as_str(), "a staff login lasts only five minutes");
         });
         Ok::<_, Text>((account, reusable.ok().map(|()| token)))
     };

@@ -18,7 +18,7 @@ use scp_api_core::{
 };
 use scp_backend::Consistency;
 use scp_model::{
-    Name, Timestamp,
+    Name, Text, Timestamp,
     site::staff::{Login, LoginCode, Person, Refusal, Reply, Request},
 };
 use scp_state::State;
@@ -77,14 +77,14 @@ impl StaffLogins {
     }
 
     /// Checks that a directory could take a login now.
-    pub async fn check_directory(&self, name: &Name) -> Result<(), String> {
+    pub async fn check_directory(&self, name: &Name) -> Result<(), Text> {
         let read = self.server.shared.cluster.read(Consistency::Stale).await;
-        let state = read.map_err(|error| error.to_string())?.state;
+        let state = read.map_err(|error| Text::of(&error))?.state;
         let provider =
             Opened::named(&self.server, &state, name.as_str()).map_err(|problem| problem.detail)?;
         match provider.settings.issuer() {
-            Some(_) => Issuer::discover(&self.server, &provider).await.map(drop).map_err(String::from),
-            None => Connection::open(&provider).await.map(drop).map_err(String::from),
+            Some(_) => Issuer::discover(&self.server, &provider).await.map(drop),
+            None => Connection::open(&provider).await.map(drop),
         }
     }
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use scp_model::{Level, Name, message, site::staff::AccessRule};
+use scp_model::{Level, Name, Text, message, site::staff::AccessRule};
 use scp_state::State;
 
 use crate::providers;
 
 /// The group that a text names, with its directories. Their set is empty if the rule cannot store one yet.
-fn parse<'a>(state: &State, before: &AccessRule, text: &'a str) -> Result<(&'a str, BTreeSet<Name>), String> {
+fn parse<'a>(state: &State, before: &AccessRule, text: &'a str) -> Result<(&'a str, BTreeSet<Name>), Text> {
     // The name of an OpenID group can contain a colon.
     if !before.groups.contains(text)
         && let Some((prefix, group)) = text.split_once(':')
@@ -30,12 +30,12 @@ fn parse<'a>(state: &State, before: &AccessRule, text: &'a str) -> Result<(&'a s
     let kept = before.directories.get(text).map(|names| names & &all).filter(|names| !names.is_empty());
     kept.map(|names| (text, names)).ok_or_else(|| {
         let names: Vec<&str> = all.iter().map(Name::as_str).collect();
-        message::staff_group_needs_directory(names.join(", "), format!("{first}:{text}")).english()
+        message::staff_group_needs_directory(names.join(", "), format!("{first}:{text}")).text()
     })
 }
 
 /// Returns the rule with its groups replaced.
-pub(crate) fn with_groups(state: &State, rule: &AccessRule, texts: &[String]) -> Result<AccessRule, String> {
+pub(crate) fn with_groups(state: &State, rule: &AccessRule, texts: &[String]) -> Result<AccessRule, Text> {
     let before = state.rule_in_force(rule);
     let mut changed = AccessRule { networks: rule.networks.clone(), ..AccessRule::default() };
     for text in texts {

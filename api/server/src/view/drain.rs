@@ -83,7 +83,7 @@ fn restarted_vm(state: &State, vm: &Vm, names: Names) -> Option<v1::StayingVm> {
     let why = match state.why_not_live(vm) {
         Some(why) => why,
         // Filter the placement error through `names`, because it may name VMs that the caller may not see.
-        None => names.words(&placement_error),
+        None => names.words(placement_error),
     };
     Some(v1::StayingVm { vm: vm_reference(vm, names), why: why.into() })
 }

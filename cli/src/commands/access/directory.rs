@@ -101,10 +101,10 @@ pub struct Settings {
     skip_test: bool,
 }
 
-fn group_role(text: &str) -> std::result::Result<v1::GroupRole, String> {
+fn group_role(text: &str) -> std::result::Result<v1::GroupRole, &'static str> {
     let (group, role) = text.rsplit_once('=').ok_or("write GROUP=ROLE, or GROUP=PROJECT:ROLE")?;
     if group.to_lowercase().starts_with("cn=") {
-        return Err("give the group's name instead of its DN".into());
+        return Err("give the group's name instead of its DN");
     }
     let (project, role) =
         role.split_once(':').map_or((None, role), |(project, role)| (Some(project.to_owned()), role));

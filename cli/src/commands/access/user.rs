@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 use scp_client::{client::collect, v1};
+use scp_model::Text;
 
 use crate::{
     app::App,
@@ -171,7 +172,7 @@ impl From<ProjectRole> for v1::ProjectRole {
 }
 
 /// Parses `PROJECT=ROLE`.
-fn grant(text: &str) -> std::result::Result<v1::Grant, String> {
+fn grant(text: &str) -> std::result::Result<v1::Grant, Text> {
     let teach = || {
         format!("{text:?} is not PROJECT=ROLE: write for example library=member (reader, member, manager)")
     };

@@ -1,6 +1,7 @@
 //! `scpctl settings` and `scpctl maintenance`.
 
 use scp_client::v1::{CitySettings, SettingsChange};
+use scp_model::Text;
 
 use crate::{app::App, error::Result, option_names::seconds, output::fields, quantity};
 
@@ -77,11 +78,11 @@ pub enum Maintenance {
 }
 
 /// Parses a duration. The API rejects one that is too long, and names the range.
-fn duration(text: &str) -> std::result::Result<u32, String> {
+fn duration(text: &str) -> std::result::Result<u32, Text> {
     quantity::seconds(text).map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX))
 }
 
-fn delay(text: &str) -> std::result::Result<u32, String> {
+fn delay(text: &str) -> std::result::Result<u32, Text> {
     if matches!(text, "0" | "0s" | "0m" | "0h") { Ok(0) } else { duration(text) }
 }
 

@@ -70,12 +70,10 @@ pub struct Verify {
 }
 
 /// Parses a time. A date alone stands for the start of that day.
-pub fn time(text: &str) -> std::result::Result<v1::Time, String> {
+pub fn time(text: &str) -> std::result::Result<v1::Time, &'static str> {
     match text.parse::<Day>() {
         Ok(day) => Ok(day.begins().into()),
-        Err(_) => {
-            text.parse().map_err(|_| "is neither a day (2026-06-30) nor a time (2026-06-30T12:00:00Z)".into())
-        }
+        Err(_) => text.parse().map_err(|_| "is neither a day (2026-06-30) nor a time (2026-06-30T12:00:00Z)"),
     }
 }
 

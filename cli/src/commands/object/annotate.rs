@@ -33,7 +33,7 @@ pub struct Args {
     remove_metadata: Vec<String>,
 }
 
-fn item(text: &str) -> std::result::Result<(String, String), String> {
+fn item(text: &str) -> std::result::Result<(String, String), &'static str> {
     let (key, value) = text.split_once('=').ok_or("is a key and a value, such as owner=ana")?;
     Ok((key.to_owned(), value.to_owned()))
 }

@@ -6,7 +6,10 @@ use scp_client::v1::{LabelsSet, ListQuery};
 use scp_model::Name;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{app::App, error::Result};
+use crate::{
+    app::App,
+    error::{Result, ValueError},
+};
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Set {
@@ -32,11 +35,11 @@ impl Filter {
 }
 
 /// Parses a label such as `team=water`. One without a value is to be removed.
-pub fn label(text: &str) -> std::result::Result<(String, Option<String>), String> {
+pub fn label(text: &str) -> std::result::Result<(String, Option<String>), ValueError> {
     // Also accept kubectl's syntax for removing a label, `team-`.
     let pair = text.split_once('=').or_else(|| Some((text.strip_suffix('-')?, "")));
     let (key, value) = pair.ok_or("is a name and a value, such as team=water")?;
-    Name::new(key).map_err(|error| error.to_string())?;
+    Name::new(key)?;
     let value = if value.is_empty() { None } else { Some(value.to_owned()) };
     Ok((key.to_owned(), value))
 }

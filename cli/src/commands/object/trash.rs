@@ -4,6 +4,7 @@ use scp_client::{
     client::Client,
     v1::{self, Database, TrashEntry, TrashQuery, Volume},
 };
+use scp_model::Text;
 
 use super::deletion;
 use crate::{
@@ -72,7 +73,7 @@ pub struct Kind {
     kind: Option<String>,
 }
 
-fn retention(text: &str) -> std::result::Result<u64, String> {
+fn retention(text: &str) -> std::result::Result<u64, Text> {
     if ["0", "0s", "0d", "off"].contains(&text) { Ok(0) } else { quantity::seconds(text) }
 }
 

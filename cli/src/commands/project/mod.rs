@@ -4,6 +4,7 @@ pub mod department;
 pub mod transfer;
 
 use scp_client::v1;
+use scp_model::Text;
 
 use crate::{
     app::App,
@@ -153,7 +154,7 @@ pub struct Limits {
 }
 
 /// Parses a limit such as `floating-ip=5`.
-fn limit(text: &str) -> std::result::Result<(String, u64), String> {
+fn limit(text: &str) -> std::result::Result<(String, u64), Text> {
     let (kind, number) = text.split_once('=').ok_or("KIND=NUMBER is needed, as in floating-ip=5")?;
     Ok((kind.trim().to_lowercase(), quantity::limit(number)?))
 }

@@ -4,6 +4,7 @@ use scp_client::{
     client::Client,
     v1::{self, VmActionKind},
 };
+use scp_model::Text;
 
 use super::{Name, show, snapshot};
 use crate::{app::App, error::Result, terminal, wait};
@@ -52,7 +53,7 @@ pub enum Command {
 #[derive(Debug, Clone, Copy)]
 pub struct ShutdownTimeout(Option<u32>);
 
-fn shutdown_timeout(text: &str) -> std::result::Result<ShutdownTimeout, String> {
+fn shutdown_timeout(text: &str) -> std::result::Result<ShutdownTimeout, Text> {
     if text == "default" {
         return Ok(ShutdownTimeout(None));
     }

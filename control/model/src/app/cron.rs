@@ -5,7 +5,7 @@
 
 use std::{ops::RangeInclusive, str::FromStr};
 
-use crate::{Timestamp, texts};
+use crate::{Text, Timestamp, texts};
 
 pub const MINUTE_MS: u64 = 60_000;
 const MONTHS: [&str; 12] =
@@ -81,9 +81,9 @@ pub struct Schedule {
 }
 
 impl FromStr for Schedule {
-    type Err = String;
+    type Err = Text;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Text> {
         let text = text.trim().to_ascii_lowercase();
         let expanded = match text.as_str() {
             "@hourly" => "0 * * * *",
@@ -95,7 +95,7 @@ impl FromStr for Schedule {
         };
 
         let [minute, hour, day, month, weekday] = expanded.split_whitespace().collect::<Vec<_>>()[..] else {
-            return Err(texts::not_schedule_write_minute_hour(&format!("{text:?}")).into());
+            return Err(texts::not_schedule_write_minute_hour(&format!("{text:?}")));
         };
 
         let weekdays = parse_field(weekday, "weekday", 0..=7, &WEEKDAYS)?;
@@ -112,10 +112,10 @@ impl FromStr for Schedule {
 }
 
 /// Parses one field into a bit set. `names` stand for the numbers from the start of `range`.
-fn parse_field(text: &str, what: &str, range: RangeInclusive<u8>, names: &[&str]) -> Result<u64, String> {
+fn parse_field(text: &str, what: &str, range: RangeInclusive<u8>, names: &[&str]) -> Result<u64, Text> {
     let least = *range.start();
     let most = *range.end();
-    let wrong = || String::from(texts::no_valid_use_numbers_from(&format!("{text:?}"), &what, &least, &most));
+    let wrong = || texts::no_valid_use_numbers_from(&format!("{text:?}"), &what, &least, &most);
     let number = |word: &str| {
         let named = (least..).zip(names).find(|(_, name)| **name == word).map(|(number, _)| number);
         named.or_else(|| word.parse().ok()).filter(|number| range.contains(number)).ok_or_else(wrong)

@@ -1,6 +1,6 @@
 //! The locales by which a database sorts text. PostgreSQL uses ICU's rules, and MariaDB the collation that is closest to them.
 
-use crate::texts;
+use crate::{Text, texts};
 
 /// PostgreSQL's name for the order of code points.
 pub const CODE_POINTS: &str = "C";
@@ -56,8 +56,8 @@ pub fn has_default_order(locale: &str) -> bool {
 }
 
 /// Like [`parse`], with a message for users.
-pub fn checked(text: &str) -> Result<String, String> {
-    parse(text).ok_or_else(|| texts::unknown_write_pt_pt_or(&languages().join(", ")).into())
+pub fn checked(text: &str) -> Result<String, Text> {
+    parse(text).ok_or_else(|| texts::unknown_write_pt_pt_or(&languages().join(", ")))
 }
 
 fn languages() -> Vec<&'static str> {

@@ -8,6 +8,7 @@ use super::{
     IpRange,
     node::{Protocol, Rule, Source},
 };
+use crate::Text;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RuleDirection {
@@ -144,7 +145,7 @@ impl Protocol {
     }
 
     /// Parses an ICMP type such as `8`, or a type and a code such as `3/4`.
-    pub(super) fn icmp_type(text: &str) -> Result<Self, String> {
+    pub(super) fn icmp_type(text: &str) -> Result<Self, Text> {
         let number = |text: &str| {
             text.trim().parse::<u8>().map_err(|_| format!("{text:?} is not an ICMP type or code: 0 to 255"))
         };

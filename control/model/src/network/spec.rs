@@ -13,7 +13,7 @@ use super::{
     options::{PortOptions, RouterOptions, SubnetOptions},
     rule::GroupRule,
 };
-use crate::{ResourceId, Since, VmId};
+use crate::{ResourceId, Since, Text, VmId};
 
 /// A range of addresses through which the outside reaches the city. It is part of the servers' network, or of
 /// another network that they reach.
@@ -229,7 +229,7 @@ pub enum NewPortId {
 }
 
 /// Parses a rule as users write it: `tcp:22`, `udp:5000-5010`, `icmp`, `icmp:3/4`, `gre`, `ip:47`, `any`.
-pub fn protocol(text: &str) -> Result<Protocol, String> {
+pub fn protocol(text: &str) -> Result<Protocol, Text> {
     let text = text.trim().to_ascii_lowercase();
     let (word, argument) = match text.split_once([':', '/']) {
         // Also accept `80/tcp`, as firewalls and containers write it.
@@ -246,32 +246,33 @@ pub fn protocol(text: &str) -> Result<Protocol, String> {
         ("icmp", Some(kind)) => Protocol::icmp_type(kind),
         ("ip", Some(number)) => {
             let parsed = number.parse().map(Protocol::numbered);
-            parsed.map_err(|_| format!("{number:?} is not the number of an IP protocol: 0 to 255"))
+            parsed.map_err(|_| format!("{number:?} is not the number of an IP protocol: 0 to 255").into())
         }
         _ => Protocol::named(&text).ok_or_else(|| {
             format!(
                 "{text:?} is none of tcp:PORT, tcp:FIRST-LAST, udp:PORT, icmp, icmp:TYPE, ip:NUMBER and any"
             )
+            .into()
         }),
     }
 }
 
 /// Parses `PORT` or `FIRST-LAST` into the first and the last port. `None` stands for all ports.
-fn parse_port_range(ports: Option<&str>) -> Result<(u16, u16), String> {
+fn parse_port_range(ports: Option<&str>) -> Result<(u16, u16), Text> {
     let Some(ports) = ports else { return Ok((1, u16::MAX)) };
     let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
 
     let first = parse_port(first)?;
     let last = parse_port(last)?;
     if first > last {
-        return Err(format!("the range {first}-{last} ends before it begins"));
+        return Err(format!("the range {first}-{last} ends before it begins").into());
     }
     Ok((first, last))
 }
 
-fn parse_port(text: &str) -> Result<u16, String> {
+fn parse_port(text: &str) -> Result<u16, Text> {
     let port = text.trim().parse::<u16>().ok().filter(|port| *port > 0);
-    port.ok_or_else(|| format!("{text:?} is not a port: 1 to 65535, or a range as 8000-8010"))
+    port.ok_or_else(|| format!("{text:?} is not a port: 1 to 65535, or a range as 8000-8010").into())
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr, ops::RangeInclusive};
 use serde::{Deserialize, Serialize};
 
 use self::staff::AccessRule;
-use crate::{ResourceId, Since, Timestamp, VmId, network::IpRange, resource::label::Labels};
+use crate::{ResourceId, Since, Text, Timestamp, VmId, network::IpRange, resource::label::Labels};
 
 /// The host names of an application or of an HTTP load balancer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,10 +40,10 @@ impl std::fmt::Display for Route {
 }
 
 impl std::str::FromStr for Route {
-    type Err = String;
+    type Err = Text;
 
     /// Reads `HOST`, `HOST/PATH`, or a URL.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Text> {
         let text = text.trim();
         let bare =
             ["https://", "http://"].iter().find_map(|scheme| text.strip_prefix(scheme)).unwrap_or(text);
@@ -59,7 +59,7 @@ impl std::str::FromStr for Route {
 }
 
 /// Checks that `host` is a lower-case DNS name (RFC 1123), and not an address.
-pub fn check_host(host: &str) -> Result<(), String> {
+pub fn check_host(host: &str) -> Result<(), Text> {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-')
@@ -70,22 +70,25 @@ pub fn check_host(host: &str) -> Result<(), String> {
     let is_address = host.rsplit('.').next().is_some_and(|last| last.bytes().all(|c| c.is_ascii_digit()));
     match host.len() <= 253 && host.split('.').all(is_label) && !is_address {
         true => Ok(()),
-        false if !host.is_ascii() => Err(format!("{host:?} has letters outside ASCII: give its xn-- form")),
+        false if !host.is_ascii() => {
+            Err(format!("{host:?} has letters outside ASCII: give its xn-- form").into())
+        }
         false => {
-            Err(format!("{host:?} is not a host name such as market.example.org (no port, no wildcard)"))
+            Err(format!("{host:?} is not a host name such as market.example.org (no port, no wildcard)")
+                .into())
         }
     }
 }
 
 /// Checks that `path` is empty, or consists of complete URL path segments.
-pub fn check_url_path(path: &str) -> Result<(), String> {
+pub fn check_url_path(path: &str) -> Result<(), Text> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._~".contains(c);
     let is_segment = |segment: &str| !matches!(segment, "" | "." | "..") && segment.chars().all(is_plain);
     let segments = path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment));
     if path.is_empty() || segments && path.len() <= 200 {
         Ok(())
     } else {
-        Err(format!("{path:?} is not a path such as /market: use letters, digits and -._~"))
+        Err(format!("{path:?} is not a path such as /market: use letters, digits and -._~").into())
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ResourceId, network::IpRange};
+use crate::{ResourceId, Text, network::IpRange};
 
 pub const ISCSI_PORT: u16 = 3260;
 /// The LUN of an exported volume. It is not 0, because tgtd uses LUN 0 for its controller.
@@ -89,10 +89,10 @@ impl fmt::Display for Lun {
 }
 
 impl FromStr for Lun {
-    type Err = String;
+    type Err = Text;
 
     /// Parses a LUN's URL. Errors never quote `text`, because it may contain a password.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Text> {
         if text.contains('@') {
             return Err("must not contain a user or a password: CHAP credentials are given separately".into());
         }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-pub use self::program::{AppClosedPath, AppProgram, AppServing};
+pub use self::program::{AppClosedPath, AppProgram, AppServing, ProgramError};
 use super::{
     AppLogins, AppOrigin, AppOriginSet, AppServiceStatus, BindingLogin, Reference, StaffOnly, StatedLogin,
     Time,

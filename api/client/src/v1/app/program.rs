@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use scp_model::app::{
-    HealthCheck, HealthKind, Program, Runtime,
-    service::Service,
-    serving::{ClosedPath, Serving},
+use scp_model::{
+    Name, NameError,
+    app::{
+        HealthCheck, HealthKind, Program, Runtime,
+        service::Service,
+        serving::{ClosedPath, Serving},
+    },
 };
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -106,20 +109,40 @@ impl From<&Program> for AppProgram {
     }
 }
 
-impl TryFrom<&AppProgram> for Program {
-    type Error = String;
+/// Why the API's form of a program, or of a part of one, is not valid.
+#[derive(Debug, thiserror::Error)]
+pub enum ProgramError {
+    #[error("the runtime is one of {}", Runtime::ALL.map(Runtime::word).join(", "))]
+    Runtime,
+    #[error(transparent)]
+    Root(NameError),
+    #[error("the health check is a path such as /health, port, or process")]
+    HealthCheck,
+    #[error("service {name}: {cause}")]
+    Service { name: String, cause: Box<ProgramError> },
+    #[error("{text:?}: {cause}")]
+    ServiceName { text: String, cause: NameError },
+    #[error("{word:?} is not one of {known}")]
+    UnknownWord { word: String, known: String },
+    #[error("{0:?} is empty or has \"..\"")]
+    Path(String),
+    #[error("a PHP setting must be one line")]
+    PhpSetting,
+}
 
-    fn try_from(program: &AppProgram) -> Result<Self, String> {
+impl TryFrom<&AppProgram> for Program {
+    type Error = ProgramError;
+
+    fn try_from(program: &AppProgram) -> Result<Self, ProgramError> {
         let program = program.clone();
-        let words = Runtime::ALL.map(Runtime::word).join(", ");
-        let runtime =
-            Runtime::from_word(&program.runtime).ok_or_else(|| format!("the runtime is one of {words}"))?;
+        let runtime = Runtime::from_word(&program.runtime).ok_or(ProgramError::Runtime)?;
 
         let kind = parse_health_check(program.health_check.as_deref())?;
 
         let mut services = BTreeMap::new();
         for (name, service) in program.services {
-            let service = Service::try_from(service).map_err(|why| format!("service {name}: {why}"))?;
+            let service = Service::try_from(service)
+                .map_err(|cause| ProgramError::Service { name: name.clone(), cause: Box::new(cause) })?;
             services.insert(service_name(&name)?, service);
         }
 
@@ -131,7 +154,7 @@ impl TryFrom<&AppProgram> for Program {
                 .iter()
                 .map(|host| service_name(host))
                 .collect::<Result<_, _>>()?,
-            root: program.root.map(scp_model::Name::new).transpose().map_err(|error| error.to_string())?,
+            root: program.root.map(Name::new).transpose().map_err(ProgramError::Root)?,
             needs_build: program.needs_build || program.build_command.is_some(),
             build_command: program.build_command,
             release_command: program.release_command,
@@ -153,7 +176,7 @@ impl TryFrom<&AppProgram> for Program {
     }
 }
 
-fn parse_health_check(text: Option<&str>) -> Result<HealthKind, String> {
+fn parse_health_check(text: Option<&str>) -> Result<HealthKind, ProgramError> {
     match text {
         None => Ok(HealthKind::Automatic),
         Some("port") => Ok(HealthKind::Port),
@@ -161,7 +184,7 @@ fn parse_health_check(text: Option<&str>) -> Result<HealthKind, String> {
         Some(path) if path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic()) => {
             Ok(HealthKind::Http { path: path.into() })
         }
-        Some(_) => Err("the health check is a path such as /health, port, or process".into()),
+        Some(_) => Err(ProgramError::HealthCheck),
     }
 }
 
@@ -197,19 +220,19 @@ impl From<Serving> for AppServing {
 }
 
 impl TryFrom<AppServing> for Serving {
-    type Error = String;
+    type Error = ProgramError;
 
-    fn try_from(serving: AppServing) -> Result<Self, String> {
+    fn try_from(serving: AppServing) -> Result<Self, ProgramError> {
         let AppServing { allowed, denied, login_file, fallback_page, php_directories } = serving;
         let is_bad = |path: &&String| path.is_empty() || path.split('/').any(|part| part == "..");
         let files = allowed.iter().chain(&denied).chain(&login_file).chain(&fallback_page);
         if let Some(bad) = files.chain(php_directories.keys()).find(is_bad) {
-            return Err(format!("{bad:?} is empty or has \"..\""));
+            return Err(ProgramError::Path(bad.clone()));
         }
 
         let settings = php_directories.values().flatten().flat_map(|(name, value)| [name, value]);
         if settings.chain(php_directories.keys()).any(|text| text.contains(char::is_control)) {
-            return Err("a PHP setting must be one line".to_owned());
+            return Err(ProgramError::PhpSetting);
         }
 
         let allowed = allowed.into_iter().collect();

@@ -10,6 +10,8 @@ use scp_model::{
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::ProgramError;
+
 const CONDITIONS: [(&str, StartCondition); 3] = [
     ("service_started", StartCondition::Started),
     ("service_healthy", StartCondition::Healthy),
@@ -119,17 +121,17 @@ fn word_of<T: PartialEq>(words: &[(&str, T)], value: &T) -> String {
     words.iter().find(|(_, known)| known == value).map_or("", |(word, _)| *word).to_owned()
 }
 
-fn value_of<T: Copy>(words: &[(&str, T)], word: &str) -> Result<T, String> {
+fn value_of<T: Copy>(words: &[(&str, T)], word: &str) -> Result<T, ProgramError> {
     if let Some((_, value)) = words.iter().find(|(known, _)| *known == word) {
         return Ok(*value);
     }
 
     let known: Vec<&str> = words.iter().map(|(known, _)| *known).collect();
-    Err(format!("{word:?} is not one of {}", known.join(", ")))
+    Err(ProgramError::UnknownWord { word: word.into(), known: known.join(", ") })
 }
 
-pub(super) fn service_name(text: &str) -> Result<Name, String> {
-    Name::new(text).map_err(|error| format!("{text:?}: {error}"))
+pub(super) fn service_name(text: &str) -> Result<Name, ProgramError> {
+    Name::new(text).map_err(|cause| ProgramError::ServiceName { text: text.into(), cause })
 }
 
 impl From<ServiceMount> for AppServiceMount {
@@ -172,9 +174,9 @@ impl From<Service> for AppService {
 }
 
 impl TryFrom<AppService> for Service {
-    type Error = String;
+    type Error = ProgramError;
 
-    fn try_from(service: AppService) -> Result<Self, String> {
+    fn try_from(service: AppService) -> Result<Self, ProgramError> {
         let AppServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries } = service.healthcheck;
         let mut depends_on = BTreeMap::new();
         let mut mounts = BTreeMap::new();
@@ -188,7 +190,10 @@ impl TryFrom<AppService> for Service {
                 "volume" => MountSource::Volume { name: mount.source, is_seeded: !mount.no_copy },
                 "package" => MountSource::Package(mount.source),
                 "tmpfs" => MountSource::Tmpfs,
-                other => return Err(format!("{other:?} is not one of volume, package, tmpfs")),
+                other => {
+                    let known = "volume, package, tmpfs".into();
+                    return Err(ProgramError::UnknownWord { word: other.into(), known });
+                }
             };
             mounts.insert(path, ServiceMount { source, is_read_only: mount.read_only });
         }

@@ -103,7 +103,9 @@ impl Served for App {
 
         let zone = region::zone_of_new_jobs(look.state, &app.template.region, body);
         for (name, job) in &body.cron {
-            invalid.take("time_zone", check_time_zone(&job.schedule));
+            if let Some(zone) = cron::split_zone(&job.schedule).0 {
+                invalid.take("time_zone", scp_formats::time_zone::checked(zone));
+            }
             let Some(name) = invalid.take("cron", Name::new(name)) else { continue };
             let schedule = region::schedule(&job.schedule, self.cron.get(&name), zone.as_deref());
             let is_stored = self.cron.get(&name).is_some_and(|stored| stored.schedule == schedule);
@@ -144,13 +146,6 @@ impl Made for App {
         let template =
             Template { region: look.state.region(), ..Template::new(ImageId::default(), MEMORY_MIB) };
         Self { network, ..Self::new(template) }.changed(look, &body.settings, invalid)
-    }
-}
-
-fn check_time_zone(schedule: &str) -> Result<(), String> {
-    match cron::split_zone(schedule).0 {
-        None => Ok(()),
-        Some(zone) => scp_formats::time_zone::checked(zone).map(drop),
     }
 }
 

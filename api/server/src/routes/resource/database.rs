@@ -30,7 +30,7 @@ use scp_api_core::{
 };
 use scp_backend::requests::{CheckRestore, GetDatabaseLog, QUICK};
 use scp_model::{
-    Command, Digest, Kind, Level, Name, NodeId, ResourceId, Resources, Subject, Timestamp,
+    Command, Digest, Kind, Level, Name, NodeId, ResourceId, Resources, Subject, Text, Timestamp,
     command::{Access, ReplacePrimary},
     database::{
         Aside, Database, DatabaseStatus, Durability, Encryption, Engine, Member, MemberPhase, Outside,
@@ -74,7 +74,7 @@ fn phase(phase: MemberPhase) -> &'static str {
 }
 
 /// The engine, if any server has it or the city can build it.
-fn installed(state: &State, engine: Engine) -> Result<Engine, String> {
+fn installed(state: &State, engine: Engine) -> Result<Engine, Text> {
     let is_available = state.storage.engines.values().any(|engines| engines.contains_key(&engine))
         || state.nodes.values().any(|node| node.app_support.builds_roots)
         || Software::Engine(engine).recipes().any(|recipe| state.root_archive(&recipe.into()).is_some());
@@ -91,7 +91,7 @@ fn installed(state: &State, engine: Engine) -> Result<Engine, String> {
         "no server has {}. On each that is to have databases: apt-get install runc golang-github-containers-common \
          xfsprogs zstd {packages}. It is found within a minute",
         engine.product()
-    ))
+    ).into())
 }
 
 /// Whether the database accepts writes and has applied its entire spec.
@@ -256,7 +256,6 @@ impl Served for Database {
         changed.resources.disk_mib = body.storage_mib.unwrap_or(self.resources.disk_mib);
         changed.durability = body.durability.map_or(self.durability, durability);
 
-        let name = |text: &str| Name::new(text).map_err(|error| error.to_string());
         users::change(look, &mut changed, body, invalid)?;
         settings::change(&mut changed, body, invalid);
 
@@ -276,7 +275,7 @@ impl Served for Database {
         }
 
         if let Some(database) = &body.database {
-            changed.schemas.insert(invalid.take("database", name(database))?);
+            changed.schemas.insert(invalid.take("database", Name::new(database))?);
         }
         settings::change_sort_orders(&mut changed, body, invalid);
 
@@ -285,11 +284,12 @@ impl Served for Database {
                 let none = "MariaDB has none; what it can do is there for all its users".to_owned();
                 invalid.take::<(), _>("extension", Err(none))?;
             }
-            let allowed = name(extension).and_then(|name| extensions::allowed(look.state, name));
+            let extension = invalid.take("extension", Name::new(extension))?;
+            let allowed = extensions::allowed(look.state, extension);
             changed.extensions.insert(invalid.take("extension", allowed)?);
         }
         if let Some(extension) = &body.without_extension {
-            let extension = invalid.take("without_extension", name(extension))?;
+            let extension = invalid.take("without_extension", Name::new(extension))?;
             if !changed.extensions.remove(&extension) {
                 invalid.take::<(), _>("without_extension", Err(format!("{extension} was not asked for")))?;
             }
@@ -319,7 +319,8 @@ impl Made for Database {
     fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
         let engine = Engine::from_word(&body.engine);
         let engine = engine.ok_or_else(|| format!("{:?} is none; there are postgres and mysql", body.engine));
-        let engine = invalid.take("engine", engine.and_then(|engine| installed(look.state, engine)))?;
+        let engine = invalid.take("engine", engine)?;
+        let engine = invalid.take("engine", installed(look.state, engine))?;
 
         let network = match body.network.as_deref() {
             None => None,

@@ -108,7 +108,7 @@ fn forward_view(state: &State, forward: &PortForward) -> v1::PortForward {
 }
 
 /// Parses a single port of a protocol that has ports, such as `tcp:443`.
-fn one_port(text: &str) -> Result<(ForwardProtocol, u16), String> {
+fn one_port(text: &str) -> Result<(ForwardProtocol, u16), Text> {
     match spec::protocol(text)? {
         Protocol::Tcp { first, last } if first == last => Ok((ForwardProtocol::Tcp, first)),
         Protocol::Udp { first, last } if first == last => Ok((ForwardProtocol::Udp, first)),
@@ -117,7 +117,7 @@ fn one_port(text: &str) -> Result<(ForwardProtocol, u16), String> {
         | Protocol::Icmp
         | Protocol::Any
         | Protocol::IcmpType { .. }
-        | Protocol::Number(_) => Err(format!("{text:?} is not one port, as tcp:443 or udp:53 is")),
+        | Protocol::Number(_) => Err(format!("{text:?} is not one port, as tcp:443 or udp:53 is").into()),
     }
 }
 

@@ -10,7 +10,7 @@ use scp_api_core::{
     view::{node_reference, project_reference},
 };
 use scp_model::{
-    Kind, ResourceId, VmId,
+    Kind, ResourceId, Text, VmId,
     network::{
         egress::Step,
         node::{Protocol, Rule},
@@ -105,7 +105,7 @@ fn vm_at(look: &Look<'_>, address: IpAddr) -> Option<End> {
     })
 }
 
-fn parse_payload(text: &str) -> Result<Payload, String> {
+fn parse_payload(text: &str) -> Result<Payload, Text> {
     match spec::protocol(text)? {
         Protocol::Icmp => Ok(Payload::Icmp),
         Protocol::Tcp { first, last } if first == last => Ok(Payload::Tcp(first)),

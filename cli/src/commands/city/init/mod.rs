@@ -159,13 +159,13 @@ impl Server {
 
 /// Parses the server's own address. A name is not accepted, because each other server would resolve it
 /// separately.
-fn own_address(text: &str) -> std::result::Result<IpAddr, String> {
+fn own_address(text: &str) -> std::result::Result<IpAddr, &'static str> {
     let parsed = address::read(text);
     let text = parsed.server.trim_matches(['[', ']']);
     match text.parse::<IpAddr>() {
         Ok(address) if parsed.port.is_none() => Ok(address),
         _ => Err(
-            "this server's own IP address is needed, without a port, for example 10.0.0.1 (ip address shows it)".into(),
+            "this server's own IP address is needed, without a port, for example 10.0.0.1 (ip address shows it)",
         ),
     }
 }

@@ -8,6 +8,7 @@ use std::{
 
 use data_encoding::HEXLOWER;
 use indicatif::ProgressBar;
+use scp_model::Text;
 use sha2::{Digest, Sha256};
 
 use crate::{commands::image::bar, output::Out};
@@ -58,18 +59,18 @@ pub fn is_plain_path(path: &str) -> bool {
     path.split('/').count() <= PATH_DEPTH_MAX && path.split('/').all(is_plain)
 }
 
-pub fn parse(text: &str) -> Result<Checksums, String> {
+pub fn parse(text: &str) -> Result<Checksums, Text> {
     let mut checksums = Checksums::new();
     for (line, number) in text.lines().zip(1..) {
         let is_digest = |text: &str| text.len() == 64 && HEXLOWER.decode(text.as_bytes()).is_ok();
         let Some((digest, path)) = line.split_once("  ").filter(|(digest, _)| is_digest(digest)) else {
-            return Err(format!("line {number} is not a checksum and a path"));
+            return Err(format!("line {number} is not a checksum and a path").into());
         };
         if !is_plain_path(path) {
-            return Err(format!("line {number} has a path that no export has: {path:.100}"));
+            return Err(format!("line {number} has a path that no export has: {path:.100}").into());
         }
         if checksums.insert(path.into(), digest.into()).is_some() {
-            return Err(format!("line {number} repeats {path}"));
+            return Err(format!("line {number} repeats {path}").into());
         }
     }
     Ok(checksums)

@@ -75,7 +75,7 @@ pub async fn publish(args: &Publish, app: &App) -> Result<()> {
     check_commands(&source, &commands)?;
 
     let omitted = package.remove_private(&Privacy {
-        program: Program::try_from(&spec.program).map_err(CliError::failed)?,
+        program: Program::try_from(&spec.program).map_err(|error| CliError::failed(error.to_string()))?,
         shared: spec.mounts.iter().map(|mount| mount.path.clone()).collect(),
         written: written_paths(&source, app).await?,
         omit: args.omit.clone(),

@@ -228,10 +228,10 @@ pub(super) fn verified_origin(
     state: &State,
     asked: &v1::AppOriginSet,
     package: ImageId,
-) -> Result<SignedOrigin, String> {
-    let city = Name::new(&asked.city).map_err(|error| error.to_string())?;
+) -> Result<SignedOrigin, Box<dyn std::error::Error>> {
+    let city = Name::new(&asked.city)?;
     if asked.document.len() > DOCUMENT_BYTES_MAX {
-        return Err(format!("has more than {DOCUMENT_BYTES_MAX} bytes"));
+        return Err(format!("has more than {DOCUMENT_BYTES_MAX} bytes").into());
     }
 
     let is_promoted = is_installed(state, asked, package);
@@ -250,19 +250,18 @@ pub(super) fn verified_origin(
 
     let digest = state.compute.images.get(&package).map(|archive| archive.content.digest.to_string());
     if !is_promoted && digest.as_ref() != Some(&entry.digest) {
-        return Err(format!("{city} signed another package. Install it again"));
+        return Err(format!("{city} signed another package. Install it again").into());
     }
 
-    let class = entry.data_class.as_deref().map(str::parse::<DataClass>).transpose();
-    let class = class.map_err(|error| error.to_string())?;
+    let class = entry.data_class.as_deref().map(str::parse::<DataClass>).transpose()?;
     if let Some(class) = class
         && class > state.class_of_image(package)
     {
         return Err(format!(
             "is {class} data, and the project has no such class. Choose another project, or declare it: scpctl project policy --help"
-        ));
+        ).into());
     }
 
-    let name = Name::new(&entry.name).map_err(|error| error.to_string())?;
+    let name = Name::new(&entry.name)?;
     Ok(SignedOrigin { city, name, release: entry.release, document: asked.document.clone() })
 }

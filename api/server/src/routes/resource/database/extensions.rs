@@ -7,7 +7,7 @@ use scp_api_core::{
     call::{Answer, Call},
     invalid::{Invalid, valid},
 };
-use scp_model::{Command, Name, command::AllowDatabaseExtension, database::extensions};
+use scp_model::{Command, Name, Text, command::AllowDatabaseExtension, database::extensions};
 use scp_state::State;
 
 use crate::{body::Body, v1};
@@ -16,10 +16,10 @@ fn added(state: &State) -> BTreeSet<Name> {
     state.city.as_ref().map(|city| city.database_extensions.clone()).unwrap_or_default()
 }
 
-pub(super) fn allowed(state: &State, extension: Name) -> Result<Name, String> {
+pub(super) fn allowed(state: &State, extension: Name) -> Result<Name, Text> {
     match extensions::is_allowed(&extension, &added(state)) {
         true => Ok(extension),
-        false => Err(extensions::refusal(&extension)),
+        false => Err(extensions::refusal(&extension).into()),
     }
 }
 

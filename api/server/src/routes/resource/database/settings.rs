@@ -6,7 +6,7 @@ use scp_api_core::{
     invalid::Invalid,
 };
 use scp_model::{
-    Kind, Level,
+    Kind, Level, Text,
     database::{
         Database, Engine, events, locale,
         settings::{self, Setting, Values},
@@ -68,20 +68,20 @@ pub(super) fn change_sort_orders(database: &mut Database, body: &v1::DatabaseCha
     }
 }
 
-fn find(database: &Database, name: &str) -> Result<&'static Setting, String> {
+fn find(database: &Database, name: &str) -> Result<&'static Setting, Text> {
     settings::find(database.engine, name).ok_or_else(|| {
         let names: Vec<&str> = settings::all(database.engine).iter().map(|setting| setting.name).collect();
-        format!("cannot be set. {} has: {}", database.engine.product(), names.join(", "))
+        format!("cannot be set. {} has: {}", database.engine.product(), names.join(", ")).into()
     })
 }
 
-fn parse(setting: &Setting, text: &str, memory_mib: u64) -> Result<String, String> {
+fn parse(setting: &Setting, text: &str, memory_mib: u64) -> Result<String, Text> {
     let is_zone = |value: &str| {
         matches!(setting.values, Values::TimeZone | Values::TimeZoneOrOffset) && settings::is_zone_name(value)
     };
     let exists = |zone: &str| std::path::Path::new("/usr/share/zoneinfo").join(zone).is_file();
     let value = setting.values.parse(text, memory_mib).filter(|value| !is_zone(value) || exists(value));
-    value.ok_or_else(|| format!("takes {}", setting.values.describe(memory_mib)))
+    value.ok_or_else(|| format!("takes {}", setting.values.describe(memory_mib)).into())
 }
 
 /// Checks that the engine settings fit in the database's memory. Previously valid settings may be too large
@@ -123,7 +123,7 @@ pub(super) fn defaults(state: &State, engine: Engine, source: Option<&Database>)
 }
 
 /// Validates the locale. `source` is the database that is being restored.
-pub(super) fn locale(text: Option<&str>, source: Option<&Database>) -> Result<Option<String>, String> {
+pub(super) fn locale(text: Option<&str>, source: Option<&Database>) -> Result<Option<String>, Text> {
     let requested = text.map(locale::checked).transpose()?;
     match source {
         None => Ok(requested),

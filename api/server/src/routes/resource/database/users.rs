@@ -168,12 +168,12 @@ pub(super) fn check_bindings(
     }
 }
 
-fn stored_verifiers<'a>(database: &'a mut Database, user: &str) -> Result<&'a mut String, String> {
-    let user = Name::new(user).map_err(|error| error.to_string())?;
+fn stored_verifiers<'a>(database: &'a mut Database, user: &str) -> Result<&'a mut String, Text> {
+    let user = Name::new(user).map_err(|error| Text::of(&error))?;
     database
         .users
         .get_mut(&user)
-        .ok_or_else(|| scp_client::texts::there_is_no(&scp_model::texts::named_user(&user)).into())
+        .ok_or_else(|| scp_client::texts::there_is_no(&scp_model::texts::named_user(&user)))
 }
 
 fn rotate(look: &Look<'_>, database: &mut Database, user: &v1::DatabaseUser) -> Result<(), Text> {

@@ -33,7 +33,7 @@ pub fn hash(cost: PasswordCost, password: &str) -> Result<String, password_hash:
 }
 
 /// Derives a key from a password. Slow: do not call it on async threads.
-pub fn key(cost: PasswordCost, password: &str, salt: &[u8; 16]) -> Result<[u8; 32], String> {
+pub fn key(cost: PasswordCost, password: &str, salt: &[u8; 16]) -> Result<[u8; 32], argon2::Error> {
     let mut key = [0; 32];
     hasher(cost)?.hash_password_into(text::password(password).as_bytes(), salt, &mut key)?;
     Ok(key)

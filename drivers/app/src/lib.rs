@@ -59,7 +59,6 @@ mod runtime;
 mod spool;
 mod supervisor;
 pub mod texts;
-mod tool;
 mod tree;
 mod visitors;
 

@@ -16,9 +16,7 @@ use rustix::{
     fs::{FileType, Mode, OFlags, ResolveFlags, fstat, mkdirat, openat2, symlinkat},
     io::Errno,
 };
-use scp_host::file::ignore_missing;
-
-use crate::tool::Context;
+use scp_host::{context::Context, file::ignore_missing};
 
 /// Maximum size of a file that is read into memory.
 const READ_BYTES_MAX: u64 = 4 << 20;

@@ -21,6 +21,7 @@
 //! | [`gateway`] | TLS connections between the data paths of two nodes |
 
 pub mod background;
+pub mod context;
 pub mod file;
 pub mod fscrypt;
 pub mod gateway;

@@ -30,9 +30,9 @@ pub enum Error {
     #[error("the keys in the city's state are inconsistent")]
     Inconsistent,
     #[error("node {node} did not store its share of the city's secret: {why}")]
-    NotStored { node: NodeId, why: String },
+    NotStored { node: NodeId, why: io::Error },
     #[error("the change of the keys was not committed: {0}")]
-    NotCommitted(String),
+    NotCommitted(io::Error),
     #[error("old shares of the city's secret cannot be erased: {0}")]
     NotErased(#[from] io::Error),
 }

@@ -26,7 +26,7 @@ mod plan;
 mod secret;
 mod shares;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, io, sync::Arc};
 
 use async_trait::async_trait;
 use scp_model::{Command, Digest, NodeId, encryption::keys::CityKeys};
@@ -73,6 +73,6 @@ pub trait City: Send + Sync {
     /// Requests another server's share, or the secret itself, from its [`Custody::part`]. A server answers only current members.
     async fn request_part(&self, node: NodeId, check: Digest) -> Option<Part>;
     /// Sends a share to a server, which may be this one, to be saved with [`Custody::store`].
-    async fn send_share(&self, node: NodeId, share: Share) -> Result<(), String>;
-    async fn commit(&self, command: Command) -> Result<(), String>;
+    async fn send_share(&self, node: NodeId, share: Share) -> io::Result<()>;
+    async fn commit(&self, command: Command) -> io::Result<()>;
 }

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fs, io,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard},
 };
@@ -95,13 +95,15 @@ impl Model {
     }
 
     /// Applies a request to the model, with the same checks as `scp_state::apply::city::keys`.
-    fn deliver(&mut self, request: Late) -> Result<(), String> {
+    fn deliver(&mut self, request: Late) -> io::Result<()> {
         match request {
-            Late::Share(node, share) => self.running.get(&node).ok_or("it is down")?.store(&share).unwrap(),
+            Late::Share(node, share) => {
+                self.running.get(&node).ok_or(io::ErrorKind::HostUnreachable)?.store(&share).unwrap()
+            }
             Late::Command(Command::DealSecret(deal)) => {
                 let has_left = deal.dealing.holders.keys().any(|node| !self.now.members.contains(node));
                 if has_left || self.now.keys.obstacle_to(&deal.dealing).is_some() {
-                    return Err("stale".into());
+                    return Err(io::Error::other("stale"));
                 }
 
                 let count = deal.dealing.holders.len();
@@ -118,7 +120,7 @@ impl Model {
             Late::Command(Command::AddProjectKey(add)) => {
                 let is_current = self.dealing().is_some_and(|it| it.generation == add.key.generation);
                 if !is_current || self.now.keys.projects.contains_key(&add.project) {
-                    return Err("stale".into());
+                    return Err(io::Error::other("stale"));
                 }
                 Arc::make_mut(&mut self.now.keys).projects.insert(add.project, add.key);
             }
@@ -194,7 +196,7 @@ impl Port<'_> {
         self.model.lock().unwrap()
     }
 
-    async fn send(&self, request: Late) -> Result<(), String> {
+    async fn send(&self, request: Late) -> io::Result<()> {
         let fate = self.model().fate();
         match fate {
             Fate::Arrives => return self.model().deliver(request),
@@ -207,7 +209,7 @@ impl Port<'_> {
             }
         }
 
-        Err("no answer".into())
+        Err(io::Error::other("no answer"))
     }
 }
 
@@ -233,11 +235,11 @@ impl City for Port<'_> {
         custody?.part(node, model.dealing().filter(|dealing| dealing.check == check)?)
     }
 
-    async fn send_share(&self, node: NodeId, share: Share) -> Result<(), String> {
+    async fn send_share(&self, node: NodeId, share: Share) -> io::Result<()> {
         self.send(Late::Share(node, share)).await
     }
 
-    async fn commit(&self, command: Command) -> Result<(), String> {
+    async fn commit(&self, command: Command) -> io::Result<()> {
         self.send(Late::Command(command)).await
     }
 }

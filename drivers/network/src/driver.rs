@@ -218,9 +218,9 @@ impl Driver {
 
         let mut refused = BTreeSet::new();
         for (number, router) in &order.routers {
-            if let Err(why) = check(*number, router) {
+            if let Err(error) = check(*number, router) {
                 refused.insert(*number);
-                record(Some(*number), Err(NetworkError::Order { router: *number, why }));
+                record(Some(*number), Err(error));
             }
         }
 
@@ -426,19 +426,21 @@ impl Driver {
 }
 
 /// Rejects a router configuration that `ip`, `nft` or dnsmasq would interpret differently from us.
-fn check(number: NetNumber, router: &Router) -> Result<(), String> {
+fn check(number: NetNumber, router: &Router) -> Result<(), NetworkError> {
+    let refuse = |why| Err(NetworkError::Order { router: number, why });
+
     let numbers = router.segments.keys().chain([&number]);
     if let Some(number) = numbers.copied().find(|number| *number > NetNumber::MAX || number.0 == 0) {
-        return Err(format!("number {} is none from 1 to {}", number.0, NetNumber::MAX.0));
+        return refuse(format!("number {} is none from 1 to {}", number.0, NetNumber::MAX.0));
     }
     if names::domain(&router.domain).is_none() {
-        return Err(format!("{:?} is not a domain", router.domain));
+        return refuse(format!("{:?} is not a domain", router.domain));
     }
 
     let ports = router.segments.values().flat_map(|segment| &segment.here);
     match ports.into_iter().find(|port| port.policy >= router.policies.len()) {
         Some(port) => {
-            Err(format!("port {} has policy {}, which is none of the router's", port.id, port.policy))
+            refuse(format!("port {} has policy {}, which is none of the router's", port.id, port.policy))
         }
         None => Ok(()),
     }

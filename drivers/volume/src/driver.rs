@@ -116,7 +116,7 @@ impl Volumes {
     }
 
     /// The disks of this server.
-    pub async fn devices(&self) -> Result<Vec<Device>, String> {
+    pub async fn devices(&self) -> io::Result<Vec<Device>> {
         self.disks.devices().await
     }
 
@@ -131,7 +131,7 @@ impl Volumes {
         source: &scp_model::node::disk::DiskSource,
         disk: DiskId,
         known: &BTreeSet<DiskId>,
-    ) -> Result<(DiskId, DiskSeen), String> {
+    ) -> io::Result<(DiskId, DiskSeen)> {
         let (disk, seen) = self.disks.attach(source, disk, known).await?;
         let _ = self.facts.try_send(Fact::Disk { disk, seen: seen.clone() });
         Ok((disk, seen))
@@ -143,7 +143,7 @@ impl Volumes {
         device: &str,
         disk: DiskId,
         known: &BTreeSet<DiskId>,
-    ) -> Result<(DiskId, DiskSeen), String> {
+    ) -> io::Result<(DiskId, DiskSeen)> {
         let (disk, seen) = self.disks.add(device, disk, known).await?;
         // Ignore a full event queue: the next observation reports the disk too.
         let _ = self.facts.try_send(Fact::Disk { disk, seen: seen.clone() });

@@ -205,7 +205,7 @@ fn a_disk_with_anything_on_it_is_refused_with_what_empties_it() {
         let refused = async |disk: &Plugged| {
             let why = disks.add(&disk.device, id, &BTreeSet::new()).await.expect_err("it is refused");
             assert!(disks.look().await.is_empty(), "nothing of it is left");
-            why
+            why.to_string()
         };
 
         let small = Plugged::new(&file(dir, "small", 1));

@@ -9,13 +9,12 @@ use std::{
 };
 
 use rustix::mount::{MountFlags, mount};
-use scp_host::{file::ignore_missing, fscrypt};
+use scp_host::{context::Context, file::ignore_missing, fscrypt};
 use scp_model::app::order::Work;
 use tokio::task::spawn_blocking;
 
 use crate::{
     layout::{Paths, Spec},
-    tool::Context,
     tree::through,
 };
 

@@ -26,6 +26,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use scp_host::context::Context;
 use scp_model::app::{CODE_DIR, Mount, order::Work};
 use scp_sandbox::{Bind, USER, User};
 
@@ -47,7 +48,6 @@ use crate::{
     layout::{Spec, read_json},
     runtime::installed::INIT,
     supervisor::{dns, relay::OWN_ADDRESS},
-    tool::Context,
     tree::{Tree, relative, remove_any, through},
 };
 

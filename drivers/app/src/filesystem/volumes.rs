@@ -18,6 +18,7 @@ use std::{
 };
 
 use rustix::mount::{MountFlags, MountPropagationFlags, mount_bind, mount_change, mount_remount};
+use scp_host::context::Context;
 use scp_model::{
     Name,
     app::{
@@ -34,7 +35,6 @@ use crate::{
     account::Account,
     job::{Job, MountShare, image::ImageConfig},
     layout::Spec,
-    tool::Context,
     tree::{Tree, relative, through},
 };
 

@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use scp_host::context::Context;
 use scp_model::app::{CODE_DIR, Mount};
 
 use super::unpacked::{Content, code_dir_of};
@@ -14,7 +15,6 @@ use crate::{
     job::{Job, TakeOver, image::ImageConfig},
     layout::{Paths, Spec, read_json},
     logs::Log,
-    tool::Context,
     tree::relative,
 };
 

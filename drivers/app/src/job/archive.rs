@@ -11,12 +11,12 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use scp_host::context::Context;
 use tar::{Archive, Builder, Entry, EntryType, Header};
 
 use super::{Transfer, confine, confine_as_root};
 use crate::{
     account::sandbox_id,
-    tool::Context,
     tree::{relative, remove_any},
 };
 

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use scp_host::context::Context;
 use scp_model::app::{pull::REFERENCE_FILE, service::Service};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
@@ -14,7 +15,7 @@ use super::{
     Transfer,
     archive::{Budget, Kind, enter, extract},
 };
-use crate::{filesystem::is_temporary, tool::Context, tree::Tree};
+use crate::{filesystem::is_temporary, tree::Tree};
 
 /// Maximum nesting depth of indexes, since an index can name another index.
 const INDEX_DEPTH_MAX: usize = 4;

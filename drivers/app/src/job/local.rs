@@ -16,10 +16,11 @@ use rustix::{
     mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree},
     thread::{LinkNameSpaceType, move_into_link_name_space},
 };
+use scp_host::context::Context;
 use scp_sandbox::{IDS, USER};
 use serde::{Deserialize, Serialize};
 
-use crate::{layout::LocalShare, tool::Context};
+use crate::layout::LocalShare;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AttachShare {

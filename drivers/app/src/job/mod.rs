@@ -28,6 +28,7 @@ use rustix::{
 };
 use scp_formats::{private::is_private_archive, restrictions::unused_paths};
 use scp_host::program;
+use scp_model::Text;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
@@ -96,7 +97,7 @@ impl Job {
         let mut command = Command::new("/proc/self/exe");
         command.arg0(&config.program).arg(COMMAND).arg(serde_json::to_string(self)?);
         let output = program::run(&mut command).await?;
-        let result: Result<String, String> = serde_json::from_str(&output)?;
+        let result: Result<String, Text> = serde_json::from_str(&output)?;
         result.map_err(io::Error::other)
     }
 }
@@ -121,7 +122,7 @@ pub(crate) fn main(job: &str) -> io::Result<()> {
         }
     };
 
-    Ok(serde_json::to_writer(io::stdout(), &result.map_err(|error| error.to_string()))?)
+    Ok(serde_json::to_writer(io::stdout(), &result.map_err(|error| Text::of(&error)))?)
 }
 
 fn inspect_war(code: &Path, war: &str, shared: &[PathBuf], owner: u32) -> io::Result<String> {

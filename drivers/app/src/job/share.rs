@@ -13,12 +13,10 @@ use rustix::{
     io::Errno,
     mount::{MountFlags, MountPropagationFlags, mount_bind, mount_change, mount_remount},
 };
+use scp_host::context::Context;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    tool::Context,
-    tree::{Tree, relative, remove_any, through},
-};
+use crate::tree::{Tree, relative, remove_any, through};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct MountShare {

@@ -12,14 +12,12 @@ use std::{
 };
 
 use digest_io::IoWrapper;
+use scp_host::context::Context;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{MountShare, share::sync};
-use crate::{
-    tool::Context,
-    tree::{Tree, relative, remove_any, through},
-};
+use crate::tree::{Tree, relative, remove_any, through};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TakeOver {

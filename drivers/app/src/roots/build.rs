@@ -14,6 +14,7 @@ use std::{
 };
 
 use scp_host::{
+    context::Context,
     file::replace_public,
     outbound::{self, Loopback, Url},
     priority, program,
@@ -28,7 +29,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{Instances, filesystem::OWNER_OF_ROOTS, tool::Context, tree::remove_any};
+use crate::{Instances, filesystem::OWNER_OF_ROOTS, tree::remove_any};
 
 const FIRST_ID: u32 = OWNER_OF_ROOTS - IDS;
 /// Maximum time without output. apt prints a line for each download, and gives up on a silent mirror much

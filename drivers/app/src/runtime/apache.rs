@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, io};
 
 use rustix::{mount::mount_bind_recursive, process::Signal};
+use scp_host::context::Context;
 use scp_model::{
     app::{CODE_DIR, PORT, Program, Runtime},
     site::routing::{PROXY_HEADERS, USER_HEADERS},
@@ -13,7 +14,6 @@ use super::{
 };
 use crate::{
     filesystem::{Filesystem, PLATFORM_DIR},
-    tool::Context,
     tree::through,
 };
 

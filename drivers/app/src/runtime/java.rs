@@ -2,6 +2,7 @@
 
 use std::{io, path::PathBuf};
 
+use scp_host::context::Context;
 use scp_model::app::{CODE_DIR, persistence::HOME_DIR};
 
 use super::{
@@ -12,7 +13,6 @@ use super::{
 use crate::{
     filesystem::PLATFORM_DIR,
     job::{Job, merge::SESSIONS},
-    tool::Context,
     tree::relative,
 };
 

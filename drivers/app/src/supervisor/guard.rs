@@ -21,6 +21,7 @@ use scp_formats::{
     private::{by_content, is_archive, is_public_format, is_script, read_head},
     restrictions::ClosedPaths,
 };
+use scp_host::context::Context;
 use scp_model::app::{
     CODE_DIR, Runtime,
     order::Work,
@@ -33,7 +34,6 @@ use crate::{
     filesystem::Filesystem,
     job::Job,
     runtime::{FILE_HEADER, WebServer, private::in_package, url_path},
-    tool::Context,
     tree::Tree,
 };
 

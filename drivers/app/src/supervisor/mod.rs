@@ -41,7 +41,10 @@ use rustix::process::{
     Resource, Rlimit, Signal, getpid, getrlimit, set_child_subreaper, set_parent_process_death_signal,
     setrlimit, umask,
 };
-use scp_host::file::{replace, sync_dir};
+use scp_host::{
+    context::Context,
+    file::{replace, sync_dir},
+};
 use scp_model::{
     Text,
     app::{
@@ -64,7 +67,6 @@ use crate::{
     logs::Log,
     network, runtime,
     runtime::Launch,
-    tool::Context,
     tree::relative,
 };
 

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use scp_host::process;
+use scp_host::{context::Context, process};
 use scp_model::app::{
     CODE_DIR, Mount,
     order::Work,
@@ -31,7 +31,6 @@ use crate::{
         merge::{MergeJob, Operation, PATHS, Release, Report},
     },
     layout::LocalShare,
-    tool::Context,
     tree::{Tree, relative},
 };
 

@@ -19,6 +19,7 @@ use rustix::{
         waitpid,
     },
 };
+use scp_host::context::Context;
 use scp_model::Text;
 use scp_sandbox::{Bind, Custom, Group, Process, ProcessOutput};
 use tokio::{
@@ -29,7 +30,7 @@ use tokio::{
 };
 
 use super::Instance;
-use crate::{filesystem::PLATFORM_DIR, network, tool::Context, tree::Tree};
+use crate::{filesystem::PLATFORM_DIR, network, tree::Tree};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout for killed processes to exit. They do so immediately, unless they are waiting for a share.

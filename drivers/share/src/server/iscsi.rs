@@ -21,6 +21,7 @@ use std::{
     os::unix::fs::{MetadataExt, PermissionsExt, chown},
     path::PathBuf,
     process::Command,
+    sync::Arc,
     time::Duration,
 };
 
@@ -32,7 +33,7 @@ use scp_host::{
     watchdog::{PROBE_INTERVAL, Watchdog},
 };
 use scp_model::{
-    Epoch, ResourceId,
+    Epoch, ResourceId, Text,
     volume::iscsi::{ISCSI_PORT, target_namespace},
 };
 use tokio::{
@@ -51,7 +52,7 @@ pub struct IscsiTarget {
     /// The address of the iSCSI portal, which accepts initiators' connections.
     pub address: Ipv4Addr,
     /// The CHAP password, or why it is unavailable. A running target does not need it.
-    pub password: Result<String, String>,
+    pub password: Result<String, Text>,
 }
 
 /// The iSCSI targets of one node. Calls for different volumes do not wait for each other.
@@ -71,7 +72,7 @@ struct State {
 struct Outcome {
     epoch: Epoch,
     at: Instant,
-    result: Result<(), String>,
+    result: Result<(), Arc<io::Error>>,
 }
 
 impl IscsiTargets {
@@ -97,15 +98,15 @@ impl IscsiTargets {
 
         let files = self.files(volume);
         let at = Instant::now();
-        let result = self.reconcile(target, &files, &mut state.watchdog).await;
+        let result = self.reconcile(target, &files, &mut state.watchdog).await.map_err(Arc::new);
         crate::bound_logs(&files.0);
 
         // Do not cache the result until the target has started, because a head that was just placed on this
         // node may be about to listen.
         let is_final = files.record().is_some_and(|record| record.epoch == epoch);
-        let outcome = Outcome { epoch, at, result: result.as_ref().map_err(ToString::to_string).copied() };
+        let outcome = Outcome { epoch, at, result: result.clone() };
         state.last = is_final.then_some(outcome);
-        result
+        result.map_err(io::Error::other)
     }
 
     /// Ends the target. Every write that it has acknowledged is durable already.

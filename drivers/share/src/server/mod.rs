@@ -15,6 +15,7 @@ use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     process::Command,
+    sync::Arc,
     time::Duration,
 };
 
@@ -213,7 +214,7 @@ struct Outcome {
     size_mib: u64,
     local_use: LocalUse,
     until: Instant,
-    result: Result<(), String>,
+    result: Result<(), Arc<io::Error>>,
 }
 
 struct Probe {
@@ -246,7 +247,7 @@ impl Shares {
         }
 
         let result = self.reconcile(server, &mut state).await.and_then(|()| files.admit_users(local_use));
-        let result = result.map_err(|error| error.to_string());
+        let result = result.map_err(Arc::new);
         crate::bound_logs(&files.0);
 
         let is_settled = !state.watchdog.suspects(&files.export().pid_file())

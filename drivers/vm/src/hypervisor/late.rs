@@ -12,6 +12,7 @@
 //! before the probe has ended.
 
 use std::{
+    io,
     sync::{Arc, Mutex, Weak},
     time::Duration,
 };
@@ -36,7 +37,7 @@ const EVENTS_MAX: usize = 256;
 const LOOK_AGAIN: Duration = Duration::from_secs(30);
 
 /// One attempt to open the hypervisor.
-pub(super) type Attempt = BoxFuture<'static, Result<Opened, String>>;
+pub(super) type Attempt = BoxFuture<'static, io::Result<Opened>>;
 /// Starts an attempt.
 pub(super) type Open = Box<dyn Fn() -> Attempt + Send + Sync>;
 
@@ -115,14 +116,14 @@ impl Late {
     }
 
     /// The hypervisor, or why there is none. Attempts do not overlap.
-    async fn try_open(&self) -> Result<&Arc<dyn Hypervisor>, String> {
+    async fn try_open(&self) -> io::Result<&Arc<dyn Hypervisor>> {
         self.found.get_or_try_init(async || self.adopt((self.open)().await)).await
     }
 
     /// Publishes the result of an attempt, and forwards the events of its driver.
-    fn adopt(&self, opened: Result<Opened, String>) -> Result<Arc<dyn Hypervisor>, String> {
+    fn adopt(&self, opened: io::Result<Opened>) -> io::Result<Arc<dyn Hypervisor>> {
         let (driver, compute) = opened.inspect_err(|reason| {
-            self.publish(Compute::None { reason: reason.clone() });
+            self.publish(Compute::None { reason: reason.to_string() });
         })?;
         tracing::info!(?compute, "the hypervisor of this server is there now");
 
@@ -236,7 +237,7 @@ mod tests {
         }
 
         /// Starts with a probe that ends with `outcome` after `PROBE_TIME`.
-        fn probe(self: &Arc<Self>, outcome: Result<Opened, String>) -> (Arc<Late>, watch::Receiver<Compute>) {
+        fn probe(self: &Arc<Self>, outcome: io::Result<Opened>) -> (Arc<Late>, watch::Receiver<Compute>) {
             let probe = async move {
                 tokio::time::sleep(PROBE_TIME).await;
                 outcome
@@ -253,7 +254,7 @@ mod tests {
                         let driver = Fake::new(&scene.engine, Arc::new(|| Timestamp(0)));
                         Ok((Arc::new(driver) as Arc<dyn Hypervisor>, Compute::Tcg))
                     }
-                    false => Err("libvirtd does not answer".to_owned()),
+                    false => Err(io::Error::other("libvirtd does not answer")),
                 };
                 Box::pin(std::future::ready(opened))
             })
@@ -348,7 +349,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_probe_that_fails_is_reported_and_repeated() {
         let scene = Arc::new(Scene::default());
-        let (late, mut compute) = scene.probe(Err("QEMU runs no guest".into()));
+        let (late, mut compute) = scene.probe(Err(io::Error::other("QEMU runs no guest")));
 
         compute.changed().await.expect("the probe ends");
         assert_eq!(*compute.borrow_and_update(), none("QEMU runs no guest"));

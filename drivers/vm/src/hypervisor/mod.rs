@@ -3,6 +3,8 @@
 #[cfg(feature = "libvirt")]
 mod late;
 
+#[cfg(feature = "libvirt")]
+use std::io;
 use std::{path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
@@ -125,7 +127,7 @@ pub async fn open(config: HypervisorConfig) -> (Arc<dyn Hypervisor>, watch::Rece
     match connect(config, probed, Held::NoVms).await {
         Ok((driver, compute)) => (driver, settled(compute)),
         Err(reason) => {
-            let (late, compute) = Late::begin(open_again, held, reason);
+            let (late, compute) = Late::begin(open_again, held, reason.to_string());
             (late, compute)
         }
     }
@@ -158,20 +160,15 @@ fn opener(config: HypervisorConfig, held: Held) -> Open {
 /// Connects to libvirt. Existing VMs are managed even if the server cannot run new ones; it then keeps
 /// reporting that reason until `scpd` restarts.
 #[cfg(feature = "libvirt")]
-async fn connect(
-    config: HypervisorConfig,
-    probed: Result<Compute, String>,
-    held: Held,
-) -> Result<Opened, String> {
-    let compute = match (&probed, held) {
-        (Ok(compute), _) => compute.clone(),
-        (Err(_), Held::Vms) => Compute::Tcg,
-        (Err(reason), Held::NoVms) => return Err(reason.clone()),
+async fn connect(config: HypervisorConfig, probed: io::Result<Compute>, held: Held) -> io::Result<Opened> {
+    let (for_driver, reported) = match (probed, held) {
+        (Ok(compute), _) => (compute.clone(), compute),
+        (Err(error), Held::Vms) => (Compute::Tcg, Compute::None { reason: error.to_string() }),
+        (Err(error), Held::NoVms) => return Err(error),
     };
 
-    let connected = crate::libvirt::Libvirt::connect(config, &compute).await;
-    let driver = connected.map_err(|error| error.to_string())?;
-    Ok((Arc::new(driver), probed.unwrap_or_else(|reason| Compute::None { reason })))
+    let driver = crate::libvirt::Libvirt::connect(config, &for_driver).await.map_err(io::Error::other)?;
+    Ok((Arc::new(driver), reported))
 }
 
 /// No hypervisor: refuses to run VMs and holds none.

@@ -3,7 +3,7 @@
 use std::{fs::File, io::Read, path::Path};
 
 use scp_model::{
-    ImageId,
+    ImageId, Text,
     image::{Firmware, ImageFormat},
 };
 
@@ -38,7 +38,7 @@ const TYPES_AT: [usize; 4] = [450, 466, 482, 498];
 
 /// Returns the firmware that can boot a disk, judging by its first bytes, or why none can. BIOS is chosen if
 /// both can.
-pub fn firmware(disk: &[u8]) -> Result<Firmware, String> {
+pub fn firmware(disk: &[u8]) -> Result<Firmware, Text> {
     let has_mark_at = |at: usize, mark: &[u8]| disk.get(at..).is_some_and(|rest| rest.starts_with(mark));
     let has_code = disk.iter().take(BOOT_CODE_BYTES).any(|byte| *byte != 0);
     let has_table = has_mark_at(510, b"\x55\xaa");
@@ -46,7 +46,7 @@ pub fn firmware(disk: &[u8]) -> Result<Firmware, String> {
         return Ok(Firmware::Bios);
     }
     if let Some((_, _, name)) = FILE_SYSTEMS.iter().find(|(at, mark, _)| has_mark_at(*at, mark)) {
-        return Err(format!("it is {name} alone, without a boot loader"));
+        return Err(format!("it is {name} alone, without a boot loader").into());
     }
 
     let entries = disk.get(ENTRIES_AT..).unwrap_or_default();
@@ -63,7 +63,7 @@ pub fn firmware(disk: &[u8]) -> Result<Firmware, String> {
 
 impl Images {
     /// The firmware that boots a local image, or why none does; `None` if that cannot be determined.
-    pub async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>> {
+    pub async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, Text>> {
         let found = self.on_disk("looking at an image", move |store| {
             let held = store.record(Kind::Held, image)?;
             let Some(content) = held else { return Ok(None) };

@@ -8,6 +8,7 @@
 //! Memory: [`FETCHES_MAX`] chunks.
 
 use std::{
+    io,
     sync::{
         Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -272,19 +273,19 @@ impl Images {
         Err(DriverError::retryable(doing, format!("chunk {} is not to be had ({why})", wanted.digest)))
     }
 
-    async fn fetch_from(&self, node: NodeId, wanted: ChunkRequest) -> Result<bytes::Bytes, String> {
+    async fn fetch_from(&self, node: NodeId, wanted: ChunkRequest) -> io::Result<bytes::Bytes> {
         debug_assert!(wanted.bytes <= CHUNK_BYTES.max(IMAGE_BYTES_MAX / CHUNK_BYTES * 32));
         let fetch = self.source.fetch(node, wanted.digest, wanted.bytes);
         let bytes = tokio::time::timeout(CHUNK_TIMEOUT, fetch)
             .await
-            .map_err(|_| format!("no answer in {} s", CHUNK_TIMEOUT.as_secs()))?
-            .map_err(|error| error.to_string())?;
+            .map_err(|_| io::Error::other(format!("no answer in {} s", CHUNK_TIMEOUT.as_secs())))?
+            .map_err(io::Error::other)?;
 
         let (found, bytes) = tokio::task::spawn_blocking(move || (digest_of(&bytes), bytes))
             .await
             .expect("hashing does not panic");
         if found != wanted.digest || bytes.len() as u64 != wanted.bytes {
-            return Err(format!("it sent {} bytes of {found} instead", bytes.len()));
+            return Err(io::Error::other(format!("it sent {} bytes of {found} instead", bytes.len())));
         }
 
         Ok(bytes)

@@ -6,6 +6,7 @@
 
 use std::{
     ffi::{c_int, c_void},
+    io,
     sync::OnceLock,
 };
 
@@ -25,8 +26,8 @@ pub(super) enum Wake {
 }
 
 /// Starts the event loop once. libvirt requires this before the first connection.
-pub(super) fn start_loop() -> Result<(), String> {
-    static STARTED: OnceLock<Result<(), String>> = OnceLock::new();
+pub(super) fn start_loop() -> Result<(), &'static io::Error> {
+    static STARTED: OnceLock<io::Result<()>> = OnceLock::new();
     STARTED
         .get_or_init(|| {
             virt::error::clear_error_callback();
@@ -35,7 +36,7 @@ pub(super) fn start_loop() -> Result<(), String> {
             #[allow(unsafe_code)]
             let registered = unsafe { sys::virEventRegisterDefaultImpl() };
             if registered < 0 {
-                return Err(Error::last_error().to_string());
+                return Err(io::Error::other(Error::last_error()));
             }
 
             let run = || {
@@ -50,9 +51,10 @@ pub(super) fn start_loop() -> Result<(), String> {
             };
 
             let spawned = std::thread::Builder::new().name("libvirt-events".into()).spawn(run);
-            spawned.map(drop).map_err(|error| error.to_string())
+            spawned.map(drop)
         })
-        .clone()
+        .as_ref()
+        .copied()
 }
 
 /// The callbacks of one connection; they end with it.

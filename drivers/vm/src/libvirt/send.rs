@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use scp_host::context::Context;
 use scp_model::{
     Epoch, VmId,
     vm::migration::{MigrationRun, SendVm},
@@ -82,7 +83,7 @@ impl Drop for Connection {
     }
 }
 
-type Outcome = Result<(), String>;
+type Outcome = io::Result<()>;
 
 impl Sender {
     /// Runs the migration, and returns when it has succeeded or failed.
@@ -92,20 +93,19 @@ impl Sender {
         dir.remove();
         match outcome {
             Ok(()) => MigrationRun::Sent,
-            Err(why) => MigrationRun::Failed(why),
+            Err(why) => MigrationRun::Failed(why.to_string()),
         }
     }
 
     async fn send(&self, dir: &Directory, abort: impl Future<Output = ()>) -> Outcome {
         let offer = timeout(SILENCE_MAX, self.peer.offer()).await;
         let offer = offer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let offer = offer.map_err(|error| format!("the destination is not reached: {error}"))?;
+        let offer = offer.context("the destination is not reached")?;
 
         let listeners = dir
             .create()
             .and_then(|()| Ok((relay::listen(&dir.libvirt())?, relay::listen(&dir.stream(self.order.vm))?)));
-        let (libvirt, stream) =
-            listeners.map_err(|error| format!("cannot listen for the stream: {error}"))?;
+        let (libvirt, stream) = listeners.context("cannot listen for the stream")?;
         let process = qemu_process(self.order.vm);
         let (destination, mut migrated) = self.start(dir, offer)?;
         let sent = AtomicU64::new(0);
@@ -128,7 +128,7 @@ impl Sender {
 
         let completion = async {
             let outcome = tokio::select! {
-                outcome = &mut migrated => outcome.unwrap_or_else(|_| Err("libvirt's client has ended".into())),
+                outcome = &mut migrated => outcome.unwrap_or_else(|_| Err(io::Error::other("libvirt's client has ended"))),
                 () = wait_for_arrival(self.order.vm, process, destination) => Ok(()),
             };
             if outcome.is_ok() {
@@ -148,7 +148,7 @@ impl Sender {
         // result.
         match timeout(CUT_WITHIN, migrated).await {
             Ok(Ok(Ok(()))) => Ok(()),
-            _ => Err(why.into()),
+            _ => Err(io::Error::other(why)),
         }
     }
 
@@ -158,7 +158,7 @@ impl Sender {
         &self,
         dir: &Directory,
         offer: Offer,
-    ) -> Result<(oneshot::Receiver<Weak<Connection>>, oneshot::Receiver<Outcome>), String> {
+    ) -> io::Result<(oneshot::Receiver<Weak<Connection>>, oneshot::Receiver<Outcome>)> {
         let (connected, destination) = oneshot::channel();
         let (done, migrated) = oneshot::channel();
         let order = self.order;
@@ -188,9 +188,9 @@ impl Sender {
             domain.migrate3(&destination.0, parameters, flags).map(drop)
         };
 
-        let work = move || drop(done.send(migrate().map_err(|error| explain(&error))));
+        let work = move || drop(done.send(migrate().map_err(|error| io::Error::other(explain(&error)))));
         let spawned = std::thread::Builder::new().name("libvirt-migrate".into()).spawn(work);
-        spawned.map(|_| (destination, migrated)).map_err(|error| error.to_string())
+        spawned.map(|_| (destination, migrated))
     }
 }
 

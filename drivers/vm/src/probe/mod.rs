@@ -27,7 +27,10 @@ use std::{
     time::Duration,
 };
 
-use scp_host::program::{self, Limit};
+use scp_host::{
+    context::Context,
+    program::{self, Limit},
+};
 use scp_model::{Resources, node::Compute};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
@@ -72,11 +75,11 @@ struct Remembered {
 }
 
 /// Determines which accelerator works here by running a tiny guest once, or why no VM can run.
-pub async fn compute(config: &HypervisorConfig) -> Result<Compute, String> {
+pub async fn compute(config: &HypervisorConfig) -> io::Result<Compute> {
     if !installed(QEMU) || !installed("qemu-img") {
-        return Err(format!(
+        return Err(io::Error::other(format!(
             "{QEMU} or qemu-img is not installed: `apt-get install qemu-system-x86 qemu-utils libvirt-daemon-system`"
-        ));
+        )));
     }
 
     let accelerator = match config.accelerator {
@@ -90,7 +93,7 @@ pub async fn compute(config: &HypervisorConfig) -> Result<Compute, String> {
     })
 }
 
-async fn probe(dir: &Path) -> Result<Accelerator, String> {
+async fn probe(dir: &Path) -> io::Result<Accelerator> {
     let memory = dir.join("probe.json");
     let kernel = kernel();
     let qemu = qemu_version().await?;
@@ -107,9 +110,9 @@ async fn probe(dir: &Path) -> Result<Accelerator, String> {
         return Ok(Accelerator::Kvm);
     }
 
-    let disk = guest_disk(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let disk = guest_disk(dir).context(dir.display())?;
     let kvm = if !kvm_device {
-        Err("there is no /dev/kvm; is virtualisation switched on in the firmware?".into())
+        Err(io::Error::other("there is no /dev/kvm; is virtualisation switched on in the firmware?"))
     } else if failed_before {
         run_guest(&disk, Accelerator::Kvm, KVM_DEADLINE).await
     } else {
@@ -126,11 +129,12 @@ async fn probe(dir: &Path) -> Result<Accelerator, String> {
     };
 
     let _ = fs::remove_file(&disk);
-    let (accelerator, why) = judged.map_err(|why| format!("QEMU runs no guest: {why}"))?;
+    let (accelerator, why) = judged.context("QEMU runs no guest")?;
     if let Some(why) = &why {
         tracing::warn!(%why, "kvm does not work on this server: VMs are emulated, which is slow");
     }
 
+    let why = why.map(|error| error.to_string());
     let found = Remembered { kernel, qemu, kvm_device, accelerator, why };
     if let Err(error) = remember(&memory, &found) {
         tracing::warn!(%error, "the probe's answer is not remembered and will be asked for again");
@@ -141,7 +145,7 @@ async fn probe(dir: &Path) -> Result<Accelerator, String> {
 
 /// Probes KVM with a retry, because a server that is booting, or is itself a guest, can miss the first
 /// deadline.
-async fn try_kvm(disk: &Path) -> Result<(), String> {
+async fn try_kvm(disk: &Path) -> io::Result<()> {
     let started_at = tokio::time::Instant::now();
     match run_guest(disk, Accelerator::Kvm, KVM_DEADLINE).await {
         Err(_) if started_at.elapsed() >= KVM_DEADLINE => {
@@ -152,7 +156,7 @@ async fn try_kvm(disk: &Path) -> Result<(), String> {
 }
 
 /// Runs the probe guest to completion within the deadline.
-async fn run_guest(disk: &Path, accelerator: Accelerator, deadline: Duration) -> Result<(), String> {
+async fn run_guest(disk: &Path, accelerator: Accelerator, deadline: Duration) -> io::Result<()> {
     let (kind, cpu) = match accelerator {
         Accelerator::Kvm => ("kvm", "host"),
         Accelerator::Tcg => ("tcg", "max"),
@@ -168,25 +172,26 @@ async fn run_guest(disk: &Path, accelerator: Accelerator, deadline: Duration) ->
         .env("PATH", SEARCH_PATH)
         .kill_on_drop(true);
 
-    let output =
-        program::output(&mut command, Limit::Deadline(deadline)).await.map_err(|error| {
-            match error.kind() {
-                io::ErrorKind::TimedOut => {
-                    format!("under {kind} a tiny guest did not end in {} s", deadline.as_secs())
-                }
-                _ => format!("{QEMU}: {error}"),
-            }
-        })?;
+    let output = match program::output(&mut command, Limit::Deadline(deadline)).await {
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+            let why = format!("under {kind} a tiny guest did not end in {} s", deadline.as_secs());
+            return Err(io::Error::new(error.kind(), why));
+        }
+        output => output.context(QEMU)?,
+    };
     judge(kind, output.status.code(), &output.stdout, &output.stderr)
 }
 
-fn judge(kind: &str, code: Option<i32>, stdout: &[u8], complaint: &[u8]) -> Result<(), String> {
+fn judge(kind: &str, code: Option<i32>, stdout: &[u8], complaint: &[u8]) -> io::Result<()> {
     if code == Some(SUCCESS_CODE) && stdout == b"O" {
         return Ok(());
     }
     let complaint = String::from_utf8_lossy(complaint);
     let first = complaint.lines().find(|line| !line.contains("warning:")).unwrap_or("no complaint");
-    Err(format!("under {kind} a tiny guest failed (QEMU ended with {code:?}: {})", first.trim()))
+    Err(io::Error::other(format!(
+        "under {kind} a tiny guest failed (QEMU ended with {code:?}: {})",
+        first.trim()
+    )))
 }
 
 fn guest_disk(dir: &Path) -> io::Result<PathBuf> {
@@ -210,10 +215,13 @@ fn kernel() -> String {
     rustix::system::uname().release().to_string_lossy().into_owned()
 }
 
-async fn qemu_version() -> Result<String, String> {
-    let output = program::run(Command::new(QEMU).arg("--version").env("PATH", SEARCH_PATH)).await;
-    let output = output.map_err(|error| error.to_string())?;
-    output.lines().next().map(str::to_owned).ok_or_else(|| format!("{QEMU} does not tell its version"))
+async fn qemu_version() -> io::Result<String> {
+    let output = program::run(Command::new(QEMU).arg("--version").env("PATH", SEARCH_PATH)).await?;
+    output
+        .lines()
+        .next()
+        .map(str::to_owned)
+        .ok_or_else(|| io::Error::other(format!("{QEMU} does not tell its version")))
 }
 
 /// This server's physical resources, with the disk that holds `dir`.
@@ -329,18 +337,18 @@ mod tests {
             .expect("writes");
 
         let probed = tokio::time::timeout(KVM_DEADLINE * 4, compute(&config(dir.path(), None))).await;
-        assert_eq!(probed, Ok(Ok(first.clone())));
+        assert_eq!(probed.expect("it ends in time").expect("a guest runs"), first);
         assert_eq!(recall(&memory).map(|it| it.why == Some("an earlier failure".into())), Some(false));
 
         // A success is not probed again.
         let other = Accelerator::Kvm;
         remember(&memory, &Remembered { accelerator: other, ..known.clone() }).expect("writes");
-        assert_eq!(compute(&config(dir.path(), None)).await, Ok(Compute::Kvm));
+        assert_eq!(compute(&config(dir.path(), None)).await.expect("a guest runs"), Compute::Kvm);
 
         // The cached result does not apply to another kernel, and the probe leaves no files behind.
         let outdated = Remembered { kernel: "another".into(), accelerator: other, ..known };
         remember(&memory, &outdated).expect("writes");
-        assert_eq!(compute(&config(dir.path(), None)).await, Ok(first));
+        assert_eq!(compute(&config(dir.path(), None)).await.expect("a guest runs"), first);
         assert!(!dir.path().join("probe-guest.img").exists());
     }
 
@@ -348,16 +356,16 @@ mod tests {
     async fn configuration_overrides_the_probe() {
         let dir = tempfile::tempdir().expect("a directory");
         for (ordered, compute_is) in [(Accelerator::Kvm, Compute::Kvm), (Accelerator::Tcg, Compute::Tcg)] {
-            assert_eq!(compute(&config(dir.path(), Some(ordered))).await, Ok(compute_is));
+            assert_eq!(compute(&config(dir.path(), Some(ordered))).await.expect("a guest runs"), compute_is);
         }
     }
 
     #[test]
     fn only_a_content_guest_proves_an_accelerator() {
-        assert_eq!(judge("kvm", Some(SUCCESS_CODE), b"O", b""), Ok(()));
+        judge("kvm", Some(SUCCESS_CODE), b"O", b"").expect("it is content");
         for (code, said) in [(Some(0), &b"O"[..]), (Some(SUCCESS_CODE), b""), (Some(35), b""), (None, b"O")] {
             let why = judge("kvm", code, said, b"x: warning: y\nx: error: z\n").expect_err("not content");
-            assert!(why.contains("error: z"), "{why}");
+            assert!(why.to_string().contains("error: z"), "{why}");
         }
     }
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use scp_model::Epoch;
+use scp_model::{Epoch, Text};
 use scp_replica_file::disk::{FileDisk, Scratch};
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -67,7 +67,7 @@ pub(crate) async fn send(socket: &Path, request: &Request) -> io::Result<Option<
         stream.write_all(format!("{}\n", serde_json::to_string(request)?).as_bytes()).await?;
         let line = BufReader::new(stream).lines().next_line().await?;
         let line = line.ok_or_else(|| io::Error::other("the replica's process has ended"))?;
-        serde_json::from_str::<Result<Option<Opening>, String>>(&line)?.map_err(io::Error::other)
+        serde_json::from_str::<Result<Option<Opening>, Text>>(&line)?.map_err(io::Error::other)
     };
 
     let answered = scp_host::patience::timeout(ANSWERED_WITHIN, exchange).await;
@@ -84,7 +84,7 @@ pub(super) async fn respond(
     stream: &mut UnixStream,
     result: Result<Option<&Opening>, &io::Error>,
 ) -> io::Result<()> {
-    let result = result.map_err(ToString::to_string);
+    let result = result.map_err(|error| Text::of(error));
     stream.write_all(format!("{}\n", serde_json::to_string(&result)?).as_bytes()).await
 }
 

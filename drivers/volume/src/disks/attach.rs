@@ -1,7 +1,8 @@
 //! Adds disks that have to be connected or created first: LUNs of a SAN, and logical volumes.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, io};
 
+use scp_host::context::Context;
 use scp_model::{
     DiskId,
     node::disk::{DeviceUse, DiskSeen, DiskSource},
@@ -22,7 +23,7 @@ impl Disks {
         source: &DiskSource,
         disk: DiskId,
         known: &BTreeSet<DiskId>,
-    ) -> Result<(DiskId, DiskSeen), String> {
+    ) -> io::Result<(DiskId, DiskSeen)> {
         let _change = self.change.lock().await;
         match source {
             DiskSource::LogicalVolume { group, size_mib } => {
@@ -36,9 +37,9 @@ impl Disks {
                 let added = async {
                     let device = self.connect(lun).await?;
                     if let Some(DeviceUse::Other { what, .. }) = &device.in_use {
-                        return Err(format!(
+                        return Err(io::Error::other(format!(
                             "{lun} {what}. It is not overwritten: give each server an empty LUN of its own"
-                        ));
+                        )));
                     }
 
                     if device.in_use.is_none() && !may_overwrite {
@@ -57,7 +58,7 @@ impl Disks {
         }
     }
 
-    async fn connect(&self, lun: &Lun) -> Result<scp_model::node::disk::Device, String> {
+    async fn connect(&self, lun: &Lun) -> io::Result<scp_model::node::disk::Device> {
         let path = lun::connect(lun.clone()).await?;
 
         // Mount any previously added disk on this LUN that was missing, for example because its password had
@@ -65,7 +66,7 @@ impl Disks {
         let is_on_lun = |disk: &DiskId| self.read_note(*disk).login.is_some_and(|login| login.lun == *lun);
         for disk in added(&self.dir).into_iter().filter(is_on_lun).filter(|disk| !self.is_mounted(*disk)) {
             if let Err(error) = self.mount(disk).await {
-                tracing::warn!(%disk, %lun, error, "the LUN does not have the disk that it had before");
+                tracing::warn!(%disk, %lun, %error, "the LUN does not have the disk that it had before");
             }
         }
 
@@ -78,30 +79,32 @@ impl Disks {
     }
 
     /// Logs in again, as after a reboot. The login continues in the background: a SAN that is down delays no other disk.
-    pub(super) async fn reconnect(&self, disk: DiskId) -> Result<(), String> {
+    pub(super) async fn reconnect(&self, disk: DiskId) -> io::Result<()> {
         let Note { login: Some(Login { lun, .. }), .. } = self.read_note(disk) else { return Ok(()) };
         let mut logins = self.logging_in.lock().await;
         let login = logins.entry(disk).or_insert_with(|| tokio::spawn(lun::connect(lun.clone())));
-        let fault =
-            format!("it is missing: the SAN at {} does not offer it, or refuses the login", lun.portal);
+        let fault = io::Error::other(format!(
+            "it is missing: the SAN at {} does not offer it, or refuses the login",
+            lun.portal
+        ));
         let Ok(outcome) = timeout(LOOK_WITHIN, login).await else { return Err(fault) };
 
         logins.remove(&disk);
-        outcome.map_err(|error| error.to_string())?.map(drop).map_err(|error| {
-            tracing::warn!(%disk, error, "a LUN is missing");
+        outcome?.map(drop).map_err(|error| {
+            tracing::warn!(%disk, %error, "a LUN is missing");
             fault
         })
     }
 }
 
-async fn require_blank(lun: &Lun, path: String) -> Result<(), String> {
+async fn require_blank(lun: &Lun, path: String) -> io::Result<()> {
     let is_blank = tokio::task::spawn_blocking(move || lun::is_blank(path.as_ref())).await;
-    match is_blank.map_err(|error| error.to_string())? {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(format!(
-            "{lun} contains data of no known format, which another machine may use. If nobody needs that data, repeat the \
-             command with --overwrite"
-        )),
-        Err(error) => Err(format!("{lun} cannot be read: {error}")),
+    if is_blank?.context(format!("{lun} cannot be read"))? {
+        return Ok(());
     }
+
+    Err(io::Error::other(format!(
+        "{lun} contains data of no known format, which another machine may use. If nobody needs that data, repeat the \
+         command with --overwrite"
+    )))
 }

@@ -3,8 +3,9 @@
 //! A disk with data is never overwritten: the operator is asked to empty it. `lsblk` shows what the kernel uses, and `wipefs`
 //! shows what is written on an unused disk.
 
-use std::path::Path;
+use std::{io, path::Path};
 
+use scp_host::context::Context;
 use scp_model::{
     DiskId,
     node::disk::{Device, DeviceUse, SIZE_MIB_MIN},
@@ -52,7 +53,7 @@ struct Signatures {
 }
 
 /// Lists all disks in the kernel's order.
-pub async fn devices(paths: &Paths) -> Result<Vec<Device>, String> {
+pub async fn devices(paths: &Paths) -> io::Result<Vec<Device>> {
     let json = run("lsblk", &["--json", "--bytes", "--paths", "--output", COLUMNS]).await?;
     let blocks = blocks_in(&json)?;
     let mut devices = Vec::new();
@@ -79,7 +80,7 @@ pub async fn devices(paths: &Paths) -> Result<Vec<Device>, String> {
 
 /// Parses whole disks, arrays and logical volumes from the output of `lsblk`. Each is listed once, although
 /// `lsblk` shows an array below each of its disks.
-fn blocks_in(json: &str) -> Result<Vec<Block>, String> {
+fn blocks_in(json: &str) -> io::Result<Vec<Block>> {
     fn gather(blocks: Vec<Block>, all: &mut Vec<Block>) {
         for block in blocks {
             gather(block.children.clone(), all);
@@ -89,7 +90,7 @@ fn blocks_in(json: &str) -> Result<Vec<Block>, String> {
         }
     }
 
-    let parsed: Blocks = serde_json::from_str(json).map_err(|error| format!("lsblk: {error}"))?;
+    let parsed: Blocks = serde_json::from_str(json).context("lsblk")?;
     let mut all = Vec::new();
     gather(parsed.blockdevices, &mut all);
     all.sort_by(|a, b| a.name.cmp(&b.name));
@@ -183,11 +184,11 @@ fn empty_lvm(path: &str) -> String {
     format!("vgremove $(pvs --noheadings --options vg_name {path}); pvremove {path}")
 }
 
-fn use_by_signature(path: &str, json: &str) -> Result<Option<DeviceUse>, String> {
+fn use_by_signature(path: &str, json: &str) -> io::Result<Option<DeviceUse>> {
     // For an empty disk, some releases print nothing at all.
     let parsed: Signatures = match json.trim() {
         "" => return Ok(None),
-        json => serde_json::from_str(json).map_err(|error| format!("wipefs: {error}"))?,
+        json => serde_json::from_str(json).context("wipefs")?,
     };
     let Some(Signature { kind, label }) = parsed.signatures.first() else { return Ok(None) };
 

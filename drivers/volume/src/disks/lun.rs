@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use scp_host::file::replace;
+use scp_host::{context::Context, file::replace};
 use scp_model::volume::iscsi::{Chap, Lun};
 use serde::{Deserialize, Serialize};
 
@@ -53,14 +53,14 @@ pub(super) struct Prepared {
     former: Vec<(PathBuf, String)>,
 }
 
-async fn iscsiadm(lun: &Lun, arguments: &[&str]) -> Result<String, String> {
+async fn iscsiadm(lun: &Lun, arguments: &[&str]) -> io::Result<String> {
     let portal = lun.portal.to_string();
     let node = ["--mode", "node", "--targetname", &lun.target, "--portal", &portal];
     run("iscsiadm", &[&node, arguments].concat()).await
 }
 
 /// Ensures a node record for the LUN's target, with these credentials if there are any.
-pub(super) async fn prepare(lun: &Lun, chap: Option<&Chap>) -> Result<Prepared, String> {
+pub(super) async fn prepare(lun: &Lun, chap: Option<&Chap>) -> io::Result<Prepared> {
     require("iscsiadm", "open-iscsi")?;
     let files = || RECORDS.iter().flat_map(|dir| record_files(Path::new(dir), lun)).collect::<Vec<_>>();
     let lacks_record = files().is_empty();
@@ -75,9 +75,8 @@ pub(super) async fn prepare(lun: &Lun, chap: Option<&Chap>) -> Result<Prepared, 
 
     let Some(chap) = chap else { return Ok(prepared) };
     for file in files() {
-        let former = fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
-        write_record(&file, &with_chap(&former, chap))
-            .map_err(|error| format!("{}: {error}", file.display()))?;
+        let former = fs::read_to_string(&file).context(file.display())?;
+        write_record(&file, &with_chap(&former, chap)).context(file.display())?;
         prepared.former.push((file, former));
     }
 
@@ -131,20 +130,20 @@ fn with_chap(record: &str, chap: &Chap) -> String {
 }
 
 /// Logs in unless there is a session, and returns the LUN's device, with its present size.
-pub(super) async fn connect(lun: Lun) -> Result<PathBuf, String> {
+pub(super) async fn connect(lun: Lun) -> io::Result<PathBuf> {
     let classes = Path::new(CLASSES);
     if find_session(classes, &lun).is_none() {
         let login = iscsiadm(&lun, &["--login"]).await;
         login.map_err(|why| {
-            format!(
+            io::Error::other(format!(
                 "cannot log in to {lun} ({why}). Check the portal, the CHAP credentials, and that the SAN admits the name in \
                  the server's /etc/iscsi/initiatorname.iscsi"
-            )
+            ))
         })?;
     }
 
-    let session =
-        find_session(classes, &lun).ok_or_else(|| format!("the kernel has no session with {lun}"))?;
+    let session = find_session(classes, &lun)
+        .ok_or_else(|| io::Error::other(format!("the kernel has no session with {lun}")))?;
     let host = session.parent().map(name).unwrap_or_default();
     write_attribute(classes.join("scsi_host").join(host).join("scan"), format!("- - {}", lun.number)).await?;
 
@@ -159,7 +158,7 @@ pub(super) async fn connect(lun: Lun) -> Result<PathBuf, String> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    Err(format!("the target has no disk at LUN {} for this server: {lun}", lun.number))
+    Err(io::Error::other(format!("the target has no disk at LUN {} for this server: {lun}", lun.number)))
 }
 
 /// Removes the LUN's device. Also ends the iSCSI session if the platform created it, it has no other disk,
@@ -185,7 +184,7 @@ async fn detach(lun: &Lun) {
     if let Some(unit) = unit_of(lun)
         && let Err(error) = write_attribute(unit.join("delete"), "1".into()).await
     {
-        tracing::warn!(%lun, error, "cannot remove the device of a LUN that is not used");
+        tracing::warn!(%lun, %error, "cannot remove the device of a LUN that is not used");
     }
 }
 
@@ -203,14 +202,14 @@ async fn log_out(lun: &Lun) {
     // There is no session after a login that failed.
     let _ = iscsiadm(lun, &["--logout"]).await;
     if let Err(error) = iscsiadm(lun, &["--op", "delete"]).await {
-        tracing::warn!(%lun, error, "a node record of open-iscsi stays");
+        tracing::warn!(%lun, %error, "a node record of open-iscsi stays");
     }
 }
 
 /// Writes a sysfs attribute. The write returns only when the SAN has responded.
-async fn write_attribute(path: PathBuf, value: String) -> Result<(), String> {
-    let write = move || fs::write(&path, value).map_err(|error| format!("{}: {error}", path.display()));
-    tokio::task::spawn_blocking(write).await.map_err(|error| error.to_string())?
+async fn write_attribute(path: PathBuf, value: String) -> io::Result<()> {
+    let write = move || fs::write(&path, value).context(path.display());
+    tokio::task::spawn_blocking(write).await?
 }
 
 /// The directory `hostH/sessionS` of the session with the LUN's target at its portal.

@@ -29,17 +29,18 @@ use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::Mutex,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use rustix::io::Errno;
 use scp_host::{
+    context::Context,
     file::{ignore_missing, make_dir, parsed_names, replace},
     lock,
 };
 use scp_model::{
-    DiskId,
+    DiskId, Text,
     node::disk::{Device, DeviceUse, DiskSeen},
 };
 use serde::{Deserialize, Serialize};
@@ -102,13 +103,13 @@ struct Note {
     login: Option<Login>,
 }
 
-type LoginTask = JoinHandle<Result<PathBuf, String>>;
+type LoginTask = JoinHandle<io::Result<PathBuf>>;
 
 /// A disk check in progress.
 #[derive(Clone)]
 struct Check {
     begun: Instant,
-    outcome: watch::Receiver<Option<Result<(), String>>>,
+    outcome: watch::Receiver<Option<Result<(), Arc<io::Error>>>>,
 }
 
 /// The disks of this server that hold replicas.
@@ -144,7 +145,8 @@ impl Disks {
         let mut disks = Vec::new();
         for disk in added(&self.dir) {
             let used = timeout(MOUNT_WITHIN, self.use_disk(disk)).await;
-            let fault = used.unwrap_or_else(|_| Err("it does not answer".into())).err();
+            let fault = used.unwrap_or_else(|_| Err(io::Error::other("it does not answer"))).err();
+            let fault = fault.map(|error| error.to_string());
             let Note { name, size_mib, .. } = self.read_note(disk);
             disks.push((disk, DiskSeen { name, size_mib, fault }));
         }
@@ -154,13 +156,13 @@ impl Disks {
         disks
     }
 
-    async fn use_disk(&self, disk: DiskId) -> Result<(), String> {
+    async fn use_disk(&self, disk: DiskId) -> io::Result<()> {
         {
             // Do not wait for the lock: its holder may be formatting a disk, which takes minutes, and mounts
             // it afterwards.
             let Ok(_change) = self.change.try_lock() else {
                 let is_missing = self.away().contains(&disk) && !self.is_mounted(disk);
-                return if is_missing { Err("it is missing".into()) } else { Ok(()) };
+                return if is_missing { Err(io::Error::other("it is missing")) } else { Ok(()) };
             };
 
             if !self.is_mounted(disk) {
@@ -170,14 +172,14 @@ impl Disks {
         }
 
         let Err(why) = self.check(disk).await else {
-            return self.remove_left_behind(disk).map_err(|error| error.to_string());
+            return self.remove_left_behind(disk);
         };
 
         place::end_users(&self.paths, disk).await;
         let at = self.mountpoint(disk);
         // The next check remounts the disk if possible.
         if let Err(error) = run("umount", &["--lazy", &at.to_string_lossy()]).await {
-            tracing::warn!(%disk, error, "a disk that failed stays mounted");
+            tracing::warn!(%disk, %error, "a disk that failed stays mounted");
         }
 
         Err(why)
@@ -206,25 +208,26 @@ impl Disks {
         }
     }
 
-    async fn mount(&self, disk: DiskId) -> Result<(), String> {
+    async fn mount(&self, disk: DiskId) -> io::Result<()> {
         let device = run("findfs", &[&format!("UUID={disk}")]).await;
-        let device = device.map_err(|_| "it is missing".to_owned())?;
+        let device = device.map_err(|_| io::Error::other("it is missing"))?;
         let device = device.trim();
         let at = self.mountpoint(disk);
-        make_dir(&at).map_err(|error| error.to_string())?;
+        make_dir(&at)?;
 
         // With `_netdev`, systemd unmounts the disk before it stops the network.
         let network = if self.read_note(disk).login.is_some() { ",_netdev" } else { "" };
         let flags = format!("nodev,nosuid,noexec,noatime{network}");
         let options = ["-t", "xfs", "-o", &flags, device, &at.to_string_lossy()];
         let mounted = run("mount", &options).await;
-        mounted.map_err(|why| format!("{why}; if it is damaged, on its server: xfs_repair {device}"))?;
+        let repair = format!("if it is damaged, on its server: xfs_repair {device}");
+        mounted.map_err(|error| io::Error::other(Text::of(&error).semicolon(&repair)))?;
 
         if !self.is_mounted(disk) {
-            return Err("it was mounted, and is not there".into());
+            return Err(io::Error::other("it was mounted, and is not there"));
         }
 
-        self.record_mounted(disk, Path::new(device)).map_err(|error| error.to_string())
+        self.record_mounted(disk, Path::new(device))
     }
 
     /// Deletes the replicas that were removed while the disk was missing.
@@ -260,11 +263,11 @@ impl Disks {
     }
 
     /// Checks that the disk is writable.
-    async fn check(&self, disk: DiskId) -> Result<(), String> {
+    async fn check(&self, disk: DiskId) -> io::Result<()> {
         let begin = || {
             let (sender, outcome) = watch::channel(None);
             let file = self.mountpoint(disk).join("alive");
-            tokio::task::spawn_blocking(move || sender.send(Some(check_writable(&file))));
+            tokio::task::spawn_blocking(move || sender.send(Some(check_writable(&file).map_err(Arc::new))));
             Check { begun: Instant::now(), outcome }
         };
 
@@ -274,15 +277,15 @@ impl Disks {
         match outcome {
             Ok(outcome) => {
                 checks().remove(&disk);
-                outcome.map_or(Ok(()), |outcome| outcome.clone().unwrap_or(Ok(())))
+                outcome.map_or(Ok(()), |outcome| outcome.clone().unwrap_or(Ok(()))).map_err(io::Error::other)
             }
             Err(_) if check.begun.elapsed() < HANGS_AFTER => Ok(()),
-            Err(_) => Err("it does not answer".into()),
+            Err(_) => Err(io::Error::other("it does not answer")),
         }
     }
 
     /// The disks that the server has, with what is on them.
-    pub async fn devices(&self) -> Result<Vec<Device>, String> {
+    pub async fn devices(&self) -> io::Result<Vec<Device>> {
         device::devices(&self.paths).await
     }
 
@@ -292,14 +295,14 @@ impl Disks {
         word: &str,
         disk: DiskId,
         known: &BTreeSet<DiskId>,
-    ) -> Result<(DiskId, DiskSeen), String> {
+    ) -> io::Result<(DiskId, DiskSeen)> {
         let _change = self.change.lock().await;
         self.adopt(&self.device(word).await?, disk, known, None).await
     }
 
-    async fn device(&self, word: &str) -> Result<Device, String> {
+    async fn device(&self, word: &str) -> io::Result<Device> {
         let device = self.devices().await?.into_iter().find(|device| device::is_called(device, word));
-        device.ok_or_else(|| format!("there is no disk {word}"))
+        device.ok_or_else(|| io::Error::other(format!("there is no disk {word}")))
     }
 
     async fn adopt(
@@ -308,14 +311,14 @@ impl Disks {
         disk: DiskId,
         known: &BTreeSet<DiskId>,
         login: Option<Login>,
-    ) -> Result<(DiskId, DiskSeen), String> {
+    ) -> io::Result<(DiskId, DiskSeen)> {
         let disk = match device.in_use.clone() {
             Some(DeviceUse::Volumes(disk)) => {
                 self.grow(disk, device, login).await?;
                 disk
             }
             Some(DeviceUse::Other { what, empty_with }) => {
-                return Err(refusal(&device.path, &what, empty_with));
+                return Err(io::Error::other(refusal(&device.path, &what, empty_with)));
             }
             None => {
                 self.forget_unfinished(known);
@@ -328,15 +331,12 @@ impl Disks {
         Ok((disk, DiskSeen { name, size_mib, fault: None }))
     }
 
-    async fn grow(&self, disk: DiskId, device: &Device, login: Option<Login>) -> Result<(), String> {
+    async fn grow(&self, disk: DiskId, device: &Device, login: Option<Login>) -> io::Result<()> {
         run("xfs_growfs", &[&self.mountpoint(disk).to_string_lossy()]).await?;
         let known = self.read_note(disk);
         let note = Note { login: login.or(known.login), ..known };
-        let record = || {
-            self.write_note(disk, &note)?;
-            self.record_mounted(disk, Path::new(&device.path))
-        };
-        record().map_err(|error| error.to_string())
+        self.write_note(disk, &note)?;
+        self.record_mounted(disk, Path::new(&device.path))
     }
 
     /// Forgets disks whose addition was killed before they were formatted.
@@ -348,13 +348,10 @@ impl Disks {
         }
     }
 
-    async fn format(&self, disk: DiskId, device: &Device, login: Option<Login>) -> Result<(), String> {
+    async fn format(&self, disk: DiskId, device: &Device, login: Option<Login>) -> io::Result<()> {
         let note = Note { name: device.name.clone(), size_mib: device.size_mib, login };
-        let record = || {
-            make_dir(&self.mountpoint(disk))?;
-            self.write_note(disk, &note)
-        };
-        record().map_err(|error| error.to_string())?;
+        make_dir(&self.mountpoint(disk))?;
+        self.write_note(disk, &note)?;
 
         // Never force: `mkfs.xfs` itself refuses a device that is in use, or has anything on it.
         let uuid = format!("uuid={disk}");
@@ -373,7 +370,7 @@ impl Disks {
     }
 
     /// Releases an empty disk, which is unused afterwards. A missing disk is forgotten.
-    pub async fn remove(&self, disk: DiskId) -> Result<(), String> {
+    pub async fn remove(&self, disk: DiskId) -> io::Result<()> {
         let _change = self.change.lock().await;
         if self.is_mounted(disk) {
             run("umount", &[&self.mountpoint(disk).to_string_lossy()]).await?;
@@ -383,7 +380,7 @@ impl Disks {
         }
 
         let login = self.read_note(disk).login;
-        self.forget(disk).map_err(|error| error.to_string())?;
+        self.forget(disk)?;
 
         if let Some(task) = self.logging_in.lock().await.remove(&disk) {
             task.abort();
@@ -423,7 +420,7 @@ fn refusal(path: &str, what: &str, empty_with: Option<String>) -> String {
 }
 
 /// Checks that a file can be written. A full disk counts as working.
-fn check_writable(file: &Path) -> Result<(), String> {
+fn check_writable(file: &Path) -> io::Result<()> {
     use std::io::Write;
 
     let write = || {
@@ -433,7 +430,7 @@ fn check_writable(file: &Path) -> Result<(), String> {
     };
 
     match write() {
-        Err(error) if error.kind() != io::ErrorKind::StorageFull => Err(format!("it fails: {error}")),
-        Ok(()) | Err(_) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+        written => written.context("it fails"),
     }
 }

@@ -1,8 +1,11 @@
 //! Runs the system's disk tools, and finds the cause of a failure in what they print.
 
-use std::{io::ErrorKind, time::Duration};
+use std::{io, time::Duration};
 
-use scp_host::program::{self, Limit};
+use scp_host::{
+    context::Context,
+    program::{self, Limit},
+};
 use tokio::process::Command;
 
 /// Time limit of a disk tool, far longer than its caller waits.
@@ -13,7 +16,7 @@ const SEARCH_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 const PREAMBLES: [&str; 2] = ["WARNING", "iscsiadm: Could not login to"];
 
 /// Returns a program's output or, if it failed, its first message.
-pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
+pub(super) async fn run(program: &str, arguments: &[&str]) -> io::Result<String> {
     let mut command = Command::new(program);
     command.args(arguments).env("PATH", SEARCH_PATH).env("LC_ALL", "C");
     // Disable blkid's cache: a device path of some seconds ago may be another disk by now.
@@ -21,11 +24,15 @@ pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, Str
     // Suppress LVM's warning about open descriptors, which would hide the cause of a failure.
     command.env("LVM_SUPPRESS_FD_WARNINGS", "1");
 
-    let output =
-        program::output(command.kill_on_drop(true), LIMIT).await.map_err(|error| match error.kind() {
-            ErrorKind::TimedOut => format!("{program} does not end: the disk may not answer"),
-            _ => format!("{program}: {error}"),
-        })?;
+    let output = match program::output(command.kill_on_drop(true), LIMIT).await {
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+            return Err(io::Error::new(
+                error.kind(),
+                format!("{program} does not end: the disk may not answer"),
+            ));
+        }
+        output => output.context(program)?,
+    };
 
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
@@ -38,13 +45,15 @@ pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, Str
     let first = printed.lines().map(str::trim).find(is_cause).unwrap_or("it failed");
     // Most tools prefix their messages with their own name.
     let first = first.strip_prefix(program).map_or(first, |rest| rest.trim_start_matches([':', ' ']));
-    Err(format!("{program}: {first}"))
+    Err(io::Error::other(format!("{program}: {first}")))
 }
 
 /// Fails if a program is not installed. The error includes the command that installs it.
-pub(super) fn require(program: &str, package: &str) -> Result<(), String> {
+pub(super) fn require(program: &str, package: &str) -> io::Result<()> {
     match std::env::split_paths(SEARCH_PATH).any(|dir| dir.join(program).exists()) {
         true => Ok(()),
-        false => Err(format!("{program} is not installed. Run on the server: apt-get install {package}")),
+        false => Err(io::Error::other(format!(
+            "{program} is not installed. Run on the server: apt-get install {package}"
+        ))),
     }
 }

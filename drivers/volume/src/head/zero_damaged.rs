@@ -2,6 +2,7 @@
 
 use std::io;
 
+use scp_model::{Text, texts};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Event, Head, guest::Answers, link::Link};
@@ -10,7 +11,7 @@ use super::{Event, Head, guest::Answers, link::Link};
 const BLOCKS_MAX: usize = 256;
 
 /// The offsets of the zeroed blocks.
-pub(super) type Outcome = Result<Vec<u64>, String>;
+pub(super) type Outcome = Result<Vec<u64>, Text>;
 
 impl Head {
     pub(super) fn zero_damaged(&self, done: oneshot::Sender<Outcome>) {
@@ -22,7 +23,9 @@ impl Head {
         let events = self.events.clone();
         tokio::spawn(async move {
             let zeroed = run(&link, &events).await;
-            drop(done.send(zeroed.map_err(|error| format!("the damaged blocks cannot be zeroed: {error}"))));
+            drop(done.send(
+                zeroed.map_err(|error| texts::explanation(&"the damaged blocks cannot be zeroed", &error)),
+            ));
         });
     }
 }

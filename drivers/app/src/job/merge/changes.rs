@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use scp_host::context::Context;
 use scp_model::app::persistence::{ChangeKind, FileChange, HOME_DIR};
 
 use super::{
@@ -13,12 +14,9 @@ use super::{
     manifest::{Entry, Manifest, StoredPath},
     plan::PYTHON_CACHE,
 };
-use crate::{
-    filesystem::{
-        kept_root::{CURRENT, EARLIER_DIR, PLATFORM_FILES, ROOTS, UPPER},
-        zone::ZONES,
-    },
-    tool::Context,
+use crate::filesystem::{
+    kept_root::{CURRENT, EARLIER_DIR, PLATFORM_FILES, ROOTS, UPPER},
+    zone::ZONES,
 };
 
 /// If a directory of the package has more new files than this, they are summarized in one line.

@@ -11,6 +11,7 @@ use std::{
 };
 
 use digest_io::IoWrapper;
+use scp_host::context::Context;
 use scp_model::Digest;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};

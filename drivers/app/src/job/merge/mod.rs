@@ -31,7 +31,7 @@ use rustix::{
     mount::{MountFlags, mount_bind, mount_remount},
     thread::{CapabilitySet, CapabilitySets, set_capabilities, set_keep_capabilities},
 };
-use scp_host::file::ignore_missing;
+use scp_host::{context::Context, file::ignore_missing};
 use scp_model::app::persistence::{Conflicts, DIRECTORY, HOME_DIR};
 use serde::{Deserialize, Serialize};
 
@@ -40,10 +40,7 @@ use self::{
     plan::{Action, PYTHON_CACHE, Planner, Step, journals},
 };
 use super::confine;
-use crate::{
-    tool::Context,
-    tree::{Tree, remove_any, through},
-};
+use crate::tree::{Tree, remove_any, through};
 
 /// Names of the subdirectories of [`DIRECTORY`].
 const APP: &str = "app";

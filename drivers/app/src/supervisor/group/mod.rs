@@ -18,7 +18,10 @@ use std::{
 
 use futures::future::join_all;
 use rustix::process::{Pid, Signal, kill_process};
-use scp_host::file::{ignore_missing, make_dir, make_private_dir, replace};
+use scp_host::{
+    context::Context,
+    file::{ignore_missing, make_dir, make_private_dir, replace},
+};
 use scp_model::{
     Name, Text,
     app::{
@@ -43,7 +46,6 @@ use crate::{
     filesystem::{self, image_of, volumes},
     layout::{Spec, read_json},
     logs::Log,
-    tool::Context,
 };
 
 /// Poll interval while a service starts or stops.

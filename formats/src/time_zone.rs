@@ -4,21 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use scp_model::{
-    Timestamp,
+    Text, Timestamp,
     app::{
         CronJob,
         cron::{Offsets, split_zone},
     },
 };
 
+use crate::texts;
+
 /// The zone's name in its usual spelling. Only names of the built-in database are accepted, because every server has those.
-pub fn checked(name: &str) -> Result<String, String> {
+pub fn checked(name: &str) -> Result<String, Text> {
     let zone = TimeZoneDatabase::bundled().get(name).ok();
-    zone.and_then(|zone| zone.iana_name().map(str::to_owned)).ok_or_else(|| {
-        format!(
-            "{name:?} is not a time zone such as Europe/Lisbon; list them with: timedatectl list-timezones"
-        )
-    })
+    let usual_name = zone.and_then(|zone| zone.iana_name().map(str::to_owned));
+    usual_name.ok_or_else(|| texts::not_time_zone(&format!("{name:?}")).colon(&"timedatectl list-timezones"))
 }
 
 /// The present offsets of the jobs' zones, by name.

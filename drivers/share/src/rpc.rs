@@ -195,7 +195,7 @@ impl Connection {
         header.pack(&mut request).map_err(io::Error::other)?;
         pack(&mut request)?;
 
-        let closed = || io::Error::other("the connection has ended");
+        let closed = || io::Error::other(scp_model::texts::connection_has_ended());
         let (sender, reply) = oneshot::channel();
         {
             let mut waiting = lock(&self.waiting);

@@ -180,7 +180,7 @@ fn shared(node: &Node<'_>) -> Result<SharedDirectory> {
 fn cron_job(node: &Node<'_>) -> Result<CronJob> {
     let fields = node.fields(&["name", "schedule", "time_zone", "command"])?;
     let zone = fields.iter().find(|field| field.key == "time_zone");
-    let zone = zone.map(|field| field.parse(crate::time_zone::checked)).transpose()?;
+    let zone = zone.map(|field| field.parse(values::time_zone)).transpose()?;
     let schedule = node.required(&fields, "schedule")?.parse(values::schedule)?;
     Ok(CronJob {
         name: node.required(&fields, "name")?.parse(values::name)?,

@@ -228,9 +228,13 @@ pub(super) fn scheme(text: &str) -> Checked<String> {
     Ok(scheme.to_owned())
 }
 
+pub(super) fn time_zone(text: &str) -> Checked<String> {
+    Ok(crate::time_zone::checked(text)?)
+}
+
 pub(super) fn schedule(text: &str) -> Checked<String> {
     let (zone, text) = split_zone(text);
-    let zone = zone.map(crate::time_zone::checked).transpose()?;
+    let zone = zone.map(time_zone).transpose()?;
     let fields: Vec<&str> = text.split_whitespace().collect();
     let is_field = |field: &&str| field.chars().all(|c| c.is_ascii_alphanumeric() || "*/,-".contains(c));
     let has_five_fields = fields.len() == 5 && fields.iter().all(is_field);

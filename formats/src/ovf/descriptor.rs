@@ -9,6 +9,7 @@ use scp_client::{
         IMPORT_NAME_BYTES_MAX,
     },
 };
+use scp_model::{Text, texts};
 use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};
 
 use super::xml::Element;
@@ -71,14 +72,14 @@ pub fn text(bytes: &[u8]) -> String {
 }
 
 /// Parses a descriptor. `configuration` selects one of an appliance's sizes.
-pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, String> {
-    let envelope = Element::parse(text).map_err(|why| format!("it is not valid XML: {why}"))?;
+pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Text> {
+    let envelope = Element::parse(text).map_err(|why| texts::explanation(&"it is not valid XML", &why))?;
     let system = system(&envelope)?;
     let section = system.child("VirtualHardwareSection").ok_or("it has no VirtualHardwareSection")?;
     let configuration = self::configuration(&envelope, configuration)?;
     let items = items(section, configuration);
     if items.len().max(envelope.within("DiskSection", "Disk").count()) > DEVICES_MAX {
-        return Err(format!("it has more than {DEVICES_MAX} devices"));
+        return Err(format!("it has more than {DEVICES_MAX} devices").into());
     }
 
     let devices = devices(items);
@@ -153,15 +154,15 @@ fn systems(parent: &Element) -> Vec<&Element> {
     parent.all("VirtualSystem").chain(parent.all("VirtualSystemCollection").flat_map(systems)).collect()
 }
 
-fn system(envelope: &Element) -> Result<&Element, String> {
+fn system(envelope: &Element) -> Result<&Element, Text> {
     match systems(envelope)[..] {
         [system] => Ok(system),
         [] => Err("it has no VirtualSystem of OVF 1 or 2".into()),
-        ref several => Err(format!("it describes {} VMs; export each one separately", several.len())),
+        ref several => Err(format!("it describes {} VMs; export each one separately", several.len()).into()),
     }
 }
 
-fn configuration<'a>(envelope: &'a Element, wanted: Option<&'a str>) -> Result<Option<&'a str>, String> {
+fn configuration<'a>(envelope: &'a Element, wanted: Option<&'a str>) -> Result<Option<&'a str>, Text> {
     let all = || configurations(envelope);
     let ids: Vec<&str> = all().filter_map(|configuration| configuration.attribute("id")).collect();
     let default =
@@ -170,7 +171,7 @@ fn configuration<'a>(envelope: &'a Element, wanted: Option<&'a str>) -> Result<O
         None => Ok(default.and_then(|configuration| configuration.attribute("id")).or(ids.first().copied())),
         Some(id) if ids.contains(&id) => Ok(Some(id)),
         Some(_) if ids.is_empty() => Err("it has no configurations; leave out --configuration".into()),
-        Some(id) => Err(format!("it has no configuration {id}, only {}", ids.join(", "))),
+        Some(id) => Err(format!("it has no configuration {id}, only {}", ids.join(", ")).into()),
     }
 }
 
@@ -276,18 +277,18 @@ fn clock(system: &Element, vbox: Option<&Element>) -> GuestClock {
     if is_local { GuestClock::Local } else { GuestClock::Utc }
 }
 
-fn quantity(item: &Device<'_>) -> Result<u64, String> {
+fn quantity(item: &Device<'_>) -> Result<u64, Text> {
     let text = item.field("VirtualQuantity").unwrap_or_default();
     let number = text.parse().ok().filter(|number| *number > 0);
-    number.ok_or_else(|| format!("{text:?} is not a number of processors or a memory size"))
+    number.ok_or_else(|| format!("{text:?} is not a number of processors or a memory size").into())
 }
 
-fn memory_mib(item: &Device<'_>) -> Result<u64, String> {
+fn memory_mib(item: &Device<'_>) -> Result<u64, Text> {
     mib(quantity(item)?, item.field("AllocationUnits").unwrap_or("MegaBytes"))
 }
 
 /// Converts an amount to MiB. Units are `byte * 2^20`, or words as VirtualBox writes them.
-fn mib(amount: u64, unit: &str) -> Result<u64, String> {
+fn mib(amount: u64, unit: &str) -> Result<u64, Text> {
     let plain = unit.replace(' ', "").to_ascii_lowercase();
     let power = |text: &str| {
         let (base, exponent) = text.split_once('^').unwrap_or((text, "1"));
@@ -303,17 +304,21 @@ fn mib(amount: u64, unit: &str) -> Result<u64, String> {
     };
 
     let bytes = factor.and_then(|factor| amount.checked_mul(factor));
-    bytes.map(|bytes| bytes.div_ceil(1 << 20)).ok_or_else(|| format!("{amount} of {unit:?} is not a size"))
+    bytes
+        .map(|bytes| bytes.div_ceil(1 << 20))
+        .ok_or_else(|| format!("{amount} of {unit:?} is not a size").into())
 }
 
-fn file(envelope: &Element, id: &str) -> Result<File, String> {
+fn file(envelope: &Element, id: &str) -> Result<File, Text> {
     let found = envelope.within("References", "File").find(|file| file.attribute("id") == Some(id));
     let found = found.ok_or_else(|| format!("it uses the file {id}, which is not among its References"))?;
     let name = found.attribute("href").unwrap_or_default().to_owned();
     let is_gzip = match found.attribute("compression") {
         None | Some("" | "identity") => false,
         Some("gzip") => true,
-        Some(other) => return Err(format!("{name} is compressed with {other}, and OVF allows only gzip")),
+        Some(other) => {
+            return Err(format!("{name} is compressed with {other}, and OVF allows only gzip").into());
+        }
     };
 
     let size_bytes = found.attribute("size").and_then(|size| size.parse().ok());
@@ -327,7 +332,7 @@ fn disks(
     system: &Element,
     items: &[&Device<'_>],
     properties: &Properties,
-) -> Result<Vec<Disk>, String> {
+) -> Result<Vec<Disk>, Text> {
     let listed: Vec<&Element> = envelope.within("DiskSection", "Disk").collect();
     let boot = system.all("BootOrderSection").find(|section| section.attribute("type") == Some("disk"));
     let boot = boot.and_then(|section| section.attribute("instanceId"));
@@ -339,7 +344,7 @@ fn disks(
         let disk = match position {
             _ if resource.contains("/file/") => Disk { size_mib: 0, file: Some(file(envelope, id)?) },
             Some(position) => disk(envelope, listed[position], id, properties)?,
-            None => return Err(format!("it uses the disk {id}, which is not in its DiskSection")),
+            None => return Err(format!("it uses the disk {id}, which is not in its DiskSection").into()),
         };
 
         let is_boot = boot.is_some() && item.field("InstanceID") == boot;
@@ -394,11 +399,12 @@ fn omitted_disks<'a>(
     omitted
 }
 
-fn disk(envelope: &Element, disk: &Element, id: &str, properties: &Properties) -> Result<Disk, String> {
+fn disk(envelope: &Element, disk: &Element, id: &str, properties: &Properties) -> Result<Disk, Text> {
     if disk.attribute("parentRef").is_some_and(|parent| !parent.is_empty()) {
         return Err(format!(
             "disk {id} holds only the changes to a parent disk; export the VM without snapshots"
-        ));
+        )
+        .into());
     }
 
     let file =
@@ -408,14 +414,16 @@ fn disk(envelope: &Element, disk: &Element, id: &str, properties: &Properties) -
         Some(amount) => mib(amount, disk.attribute("capacityAllocationUnits").unwrap_or("byte"))?,
         None if file.is_some() => 0,
         None => {
-            return Err(format!("the blank disk {id} has the capacity {capacity:?}; write a number there"));
+            return Err(
+                format!("the blank disk {id} has the capacity {capacity:?}; write a number there").into()
+            );
         }
     };
     Ok(Disk { size_mib, file })
 }
 
 /// Reads the NICs. VirtualBox has their addresses in its own section, with an item for each enabled adapter.
-fn cards(items: &[&Device<'_>], vbox: Option<&Element>) -> Result<Vec<Card>, String> {
+fn cards(items: &[&Device<'_>], vbox: Option<&Element>) -> Result<Vec<Card>, Text> {
     let adapters = vbox.into_iter().flat_map(|hardware| hardware.within("Network", "Adapter"));
     let mut adapters = adapters.filter(|adapter| adapter.attribute("enabled") == Some("true"));
     let mut items = items.to_vec();
@@ -434,7 +442,7 @@ fn cards(items: &[&Device<'_>], vbox: Option<&Element>) -> Result<Vec<Card>, Str
     Ok(cards)
 }
 
-fn mac(text: &str) -> Result<String, String> {
+fn mac(text: &str) -> Result<String, Text> {
     let bytes = data_encoding::HEXLOWER_PERMISSIVE.decode(text.replace([':', '-'], "").as_bytes());
     let bytes = bytes.ok().filter(|bytes| bytes.len() == 6);
     let bytes = bytes.ok_or_else(|| format!("{text:?} is not a MAC address"))?;

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fmt, io::Read, str::FromStr};
 
 use data_encoding::HEXLOWER;
+use scp_model::Text;
 use sha2::{Sha256, Sha512, digest::DynDigest};
 
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +33,7 @@ pub struct Digest {
 }
 
 /// Parses a manifest into digests, keyed by file name in [composed Unicode form](super::composed).
-pub fn read(text: &str) -> Result<BTreeMap<String, Digest>, String> {
+pub fn read(text: &str) -> Result<BTreeMap<String, Digest>, Text> {
     let text = text.trim_start_matches('\u{feff}').trim_end_matches('\0');
 
     let mut digests = BTreeMap::new();
@@ -41,7 +42,9 @@ pub fn read(text: &str) -> Result<BTreeMap<String, Digest>, String> {
             continue;
         }
         let Some((name, digest)) = parse_line(line) else {
-            return Err(format!("line {number} is not SHA1, SHA256 or SHA512, a file name and a digest"));
+            return Err(
+                format!("line {number} is not SHA1, SHA256 or SHA512, a file name and a digest").into()
+            );
         };
         digests.insert(name, digest);
     }

@@ -5,11 +5,30 @@ use std::{collections::BTreeMap, error::Error as _};
 use quick_xml::{
     Reader,
     escape::unescape,
-    events::{BytesStart, Event},
+    events::{BytesStart, Event, attributes::AttrError},
 };
 
 /// Maximum nesting depth. Descriptors have about ten levels.
 const DEPTH_MAX: usize = 64;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{}", detail(.0))]
+    Syntax(#[from] quick_xml::Error),
+    #[error(transparent)]
+    Attribute(#[from] AttrError),
+    #[error("it has more than {} levels", DEPTH_MAX)]
+    TooDeep,
+    #[error("it closes an element that is not open")]
+    NotOpen,
+    #[error("it ends before its last element")]
+    Truncated,
+}
+
+/// Says what is wrong with some XML. The error's own text names only the kind of fault.
+fn detail(error: &quick_xml::Error) -> String {
+    error.source().unwrap_or(error).to_string()
+}
 
 #[derive(Debug, Default)]
 pub struct Element {
@@ -21,33 +40,30 @@ pub struct Element {
 
 impl Element {
     /// Returns the root element.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, Error> {
         let mut reader = Reader::from_str(text);
         reader.config_mut().expand_empty_elements = true;
 
         let mut open: Vec<Self> = Vec::new();
         loop {
-            let more =
-                match reader.read_event().map_err(|error| error.source().unwrap_or(&error).to_string())? {
-                    Event::Start(_) if open.len() == DEPTH_MAX => {
-                        return Err(format!("it has more than {DEPTH_MAX} levels"));
-                    }
-                    Event::Start(start) => {
-                        open.push(Self::of(&start)?);
-                        continue;
-                    }
-                    Event::End(_) => {
-                        let done = open.pop().ok_or("it closes an element that is not open")?;
-                        let Some(parent) = open.last_mut() else { return Ok(done) };
-                        parent.children.push(done);
-                        continue;
-                    }
-                    Event::Eof => return Err("it ends before its last element".into()),
-                    Event::Text(text) => text.into_inner().into_owned(),
-                    Event::CData(text) => text.into_inner().into_owned(),
-                    Event::GeneralRef(name) => unescaped(&format!("&{};", name.into_inner())),
-                    _ => continue,
-                };
+            let more = match reader.read_event()? {
+                Event::Start(_) if open.len() == DEPTH_MAX => return Err(Error::TooDeep),
+                Event::Start(start) => {
+                    open.push(Self::of(&start)?);
+                    continue;
+                }
+                Event::End(_) => {
+                    let done = open.pop().ok_or(Error::NotOpen)?;
+                    let Some(parent) = open.last_mut() else { return Ok(done) };
+                    parent.children.push(done);
+                    continue;
+                }
+                Event::Eof => return Err(Error::Truncated),
+                Event::Text(text) => text.into_inner().into_owned(),
+                Event::CData(text) => text.into_inner().into_owned(),
+                Event::GeneralRef(name) => unescaped(&format!("&{};", name.into_inner())),
+                _ => continue,
+            };
 
             if let Some(element) = open.last_mut() {
                 element.text.push_str(&more);
@@ -55,10 +71,10 @@ impl Element {
         }
     }
 
-    fn of(start: &BytesStart<'_>) -> Result<Self, String> {
+    fn of(start: &BytesStart<'_>) -> Result<Self, Error> {
         let mut attributes = BTreeMap::new();
         for attribute in start.attributes().with_checks(false) {
-            let attribute = attribute.map_err(|error| error.to_string())?;
+            let attribute = attribute?;
             attributes
                 .insert(attribute.key.local_name().into_inner().to_owned(), unescaped(&attribute.value));
         }

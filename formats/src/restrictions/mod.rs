@@ -121,16 +121,14 @@ impl ClosedPaths {
 }
 
 /// Checks the closed paths that a client has sent.
-pub fn check(paths: &[ClosedPath]) -> Result<(), String> {
+pub fn check(paths: &[ClosedPath]) -> Result<(), Text> {
     let patterns = || paths.iter().flat_map(|path| path.patterns.iter().chain(&path.except));
     if paths.len() > CLOSED_PATHS_MAX || patterns().count() > 4 * CLOSED_PATHS_MAX {
-        return Err(format!(
-            "at most {CLOSED_PATHS_MAX} paths can be closed. Combine the rules that restrict them"
-        ));
+        return Err(texts::too_many_closed_paths(&CLOSED_PATHS_MAX));
     }
 
     match patterns().find(|pattern| compile(pattern).is_err()) {
-        Some(pattern) => Err(format!("{pattern:?} is not a regular expression")),
+        Some(pattern) => Err(texts::not_regular_expression(&format!("{pattern:?}"))),
         None => Ok(()),
     }
 }

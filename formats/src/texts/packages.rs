@@ -10,6 +10,10 @@ scp_model::catalogue! {
 
     host_name_leads_to_database(host) = "the host name {host} leads to the bound database";
 
+    not_time_zone(name) = "{name} is not a time zone such as Europe/Lisbon; list them with";
+    too_many_closed_paths(limit) = "at most {limit} paths can be closed. Combine the rules that restrict them";
+    not_regular_expression(pattern) = "{pattern} is not a regular expression";
+
     application_cannot_change_between_compose() = "an application cannot change between a Compose file and another kind of package, because its files would stay behind. Push under another --name";
     not_started_because_workers_need(name) = "{name} is not started, because workers need persistence";
     stays_persistent() = "it stays persistent. To change that";

@@ -20,7 +20,7 @@ fn outcome(row: &str) -> String {
             let sizes: Vec<u64> = vm.disks.iter().map(|disk| disk.size_mib).collect();
             format!("{sizes:?} {vm:?}")
         }
-        Err(why) => why,
+        Err(why) => why.into(),
     }
 }
 

@@ -26,4 +26,26 @@ crate::catalogue! {
     build_exited(status) = "the build exited with status {status}";
     task_interrupted() = "the command was interrupted, by a restart of its server for example, and is not run again";
     task_terminal_closed() = "the user's terminal was closed before the command ended";
+
+    the_process_ended(how) = "the process {how}";
+    the_command_ended(how) = "the command {how}";
+    the_build_ended(how) = "the build {how}";
+    it_ended(how) = "it {how}";
+    ended_by_signal(signal) = "was killed by signal {signal}";
+    ended_without_command() = "exited with status 127: a command was not found";
+    ended_without_memory(mib) = "ran out of memory ({mib} MiB); give it more";
+
+    process_silent(seconds) = "the process has not responded for {seconds} s";
+    process_silent_to_check(seconds) = "the process has not responded for {seconds} s to its health check";
+    process_silent_to_first_page(seconds) = "the process has not responded for {seconds} s to a request for its first page; if that page is only slow, push with --health-check PATH";
+    process_only_accepts() = "the process accepts connections, but does not respond";
+    process_listens_elsewhere(port) = "but at port {port}; make it listen on 0.0.0.0:$PORT";
+    service_does_not_listen_at(port) = "the process does not listen at 0.0.0.0:{port}";
+    service_is_silent() = "it does not respond";
+    image_check_silent(seconds) = "the image's HEALTHCHECK has not succeeded for {seconds} s";
+    image_check_failed() = "the image's HEALTHCHECK failed";
+    application_not_loaded() = "the server runs, but could not load the application";
+    get_returned_empty_page(path) = "GET {path} returned an empty page, as code for an older PHP often does";
+    times_in_a_row(count) = "{count} times in a row";
+    not_healthy_within(seconds) = "it was not healthy within {seconds} s";
 }

@@ -21,6 +21,11 @@ crate::catalogue! {
     took_too_long() = "it took too long";
     its_server_does_not_answer() = "its server does not answer";
     share_export_has_ended() = "the share's export has ended";
+    share_server_does_not_answer_yet() = "the share's server does not answer yet";
+    share_server_not_started_yet() = "the share's server has not started yet";
+    share_server_has_ended() = "the share's server has ended";
+    share_head_does_not_answer() = "the head of the volume does not answer";
+    connection_has_ended() = "the connection has ended";
     file_system_not_mounted_yet() = "its file system is not mounted yet";
     image_not_on_node_yet() = "its image is not on this node yet";
     event_starts_release_on_node(subject, value, release, node) = "{subject} starts {value} of release {release} on node {node}";

@@ -82,7 +82,7 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth
     if let Some(path) = prepared.launch.ready_path {
         match get(instance, prepared, &start_trail(instance, &format!("{prefix}{path}"))).await {
             Ok(answer) if answer.status == StatusCode::OK => {}
-            Ok(_) => return Verdict::Bad("the server runs, but could not load the application".into()),
+            Ok(_) => return Verdict::Bad(texts::application_not_loaded()),
             Err(verdict) => return verdict,
         }
     }
@@ -152,7 +152,7 @@ fn check_answer(instance: &Instance, trail: &Trail, answer: &Answer) -> Verdict 
     } else if status.is_client_error() && !is_automatic {
         Verdict::Bad(texts::get_returned(&path, &status))
     } else if is_automatic && program.runtime == Runtime::Php && status == StatusCode::OK && is_empty {
-        Verdict::Bad(format!("GET {path} returned an empty page, as code for an older PHP often does").into())
+        Verdict::Bad(texts::get_returned_empty_page(&path))
     } else {
         Verdict::Good
     }
@@ -168,9 +168,7 @@ fn not_listening(prepared: &Prepared) -> Verdict {
 
     let why = texts::process_does_not_listen_at(&prepared.launch.port);
     Verdict::Silent(match others.first() {
-        Some(port) => {
-            Text::list(&[why, format!("but at port {port}; make it listen on 0.0.0.0:$PORT").into()])
-        }
+        Some(port) => Text::list(&[why, texts::process_listens_elsewhere(port)]),
         None => why,
     })
 }

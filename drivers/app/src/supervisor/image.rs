@@ -9,7 +9,11 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use scp_model::app::{HealthKind, order::Work, persistence::FileAccess};
+use scp_model::{
+    Text,
+    app::{HealthKind, order::Work, persistence::FileAccess},
+    texts,
+};
 use scp_sandbox::{Process, ProcessOutput};
 use tokio::{
     io::AsyncReadExt,
@@ -172,7 +176,7 @@ pub(super) struct Check {
     /// Time after which a service that was healthy counts as failed.
     pub(super) fails_after: Duration,
     /// When the check last ran, and its error, if any.
-    last: Cell<Option<(Instant, Option<String>)>>,
+    last: Cell<Option<(Instant, Option<Text>)>>,
 }
 
 impl Check {
@@ -221,14 +225,14 @@ impl Check {
         // Use a task that is never cancelled: an unreaped process keeps the sandbox from ending.
         let result = tokio::spawn(execute(self.instance.clone(), process, self.timeout)).await;
         let error = result.unwrap_or_else(|error| Err(error.into())).err();
-        let why = error.map(|error| format!("the image's HEALTHCHECK failed: {error}"));
+        let why = error.map(|error| texts::image_check_failed().colon(&error));
         let was_failing = matches!(last, Some((_, Some(_))));
         if !was_failing && let Some(why) = &why {
             self.instance.log.note(why);
         }
 
         self.last.set(Some((Instant::now(), why.clone())));
-        why.map_or(Verdict::Good, |why| Verdict::Silent(why.into()))
+        why.map_or(Verdict::Good, Verdict::Silent)
     }
 }
 

@@ -297,7 +297,7 @@ async fn work(instance: &Arc<Instance>, prepared: &Prepared) -> io::Result<Insta
         Work::Terminal { .. } => terminal::serve(instance, prepared).await?,
         Work::Stage => unreachable!("staging needs no sandbox"),
     };
-    Ok(outcome(exit.code, exit.cause("the command", texts::task_exited)))
+    Ok(outcome(exit.code, exit.cause(texts::the_command_ended, texts::task_exited)))
 }
 
 fn outcome(exit_code: i32, why: Text) -> InstanceRun {
@@ -327,7 +327,7 @@ async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceR
         pack_result(instance, code).await.context("cannot pack the build's result")?;
     }
 
-    Ok(outcome(exit.code, exit.cause("the build", texts::build_exited)))
+    Ok(outcome(exit.code, exit.cause(texts::the_build_ended, texts::build_exited)))
 }
 
 /// Packs the directory `code` onto a disk of its own.

@@ -5,6 +5,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    fmt::Display,
     io,
     os::{fd::OwnedFd, unix::fs::fchown},
     path::Path,
@@ -20,7 +21,7 @@ use rustix::{
     },
 };
 use scp_host::context::Context;
-use scp_model::Text;
+use scp_model::{Text, texts};
 use scp_sandbox::{Bind, Custom, Group, Process, ProcessOutput};
 use tokio::{
     net::unix::pipe,
@@ -61,14 +62,14 @@ pub(super) struct Exit {
     /// Exit code as a shell reports it: 128 and above for a signal.
     pub(super) code: i32,
     /// What the code alone does not show, as the predicate of a sentence, such as `was killed by signal 9`.
-    description: Option<String>,
+    description: Option<Text>,
 }
 
 impl Exit {
-    /// Why `subject` has ended. `exited` words an ordinary exit from its status.
-    pub(super) fn cause(&self, subject: &str, exited: fn(&dyn std::fmt::Display) -> Text) -> Text {
+    /// Why it has ended. `ended` words the description, and `exited` an ordinary exit from its status.
+    pub(super) fn cause(&self, ended: fn(&dyn Display) -> Text, exited: fn(&dyn Display) -> Text) -> Text {
         match &self.description {
-            Some(description) => format!("{subject} {description}").into(),
+            Some(description) => ended(description),
             None => exited(&self.code),
         }
     }
@@ -283,9 +284,9 @@ impl Running<'_> {
         let description = if code != 0 && self.ran_out_of_memory() {
             Some(self.sandbox.instance.out_of_memory())
         } else if let Some(signal) = signal {
-            Some(format!("was killed by signal {signal}"))
+            Some(texts::ended_by_signal(&signal))
         } else if code == 127 {
-            Some("exited with status 127: a command was not found".into())
+            Some(texts::ended_without_command())
         } else {
             None
         };
@@ -294,16 +295,14 @@ impl Running<'_> {
 }
 
 impl Instance {
-    pub(super) fn out_of_memory(&self) -> String {
+    pub(super) fn out_of_memory(&self) -> Text {
         let name = &self.spec.order.name;
         let mib = self.spec.order.memory_mib;
         let service = match &self.spec.order.service {
             Some(service) => format!(" --service {service}"),
             None => String::new(),
         };
-        format!(
-            "ran out of memory ({mib} MiB); give it more: scpctl app scale {name} --memory {}MiB",
-            2 * mib
-        ) + &service
+        let command = format!("scpctl app scale {name} --memory {}MiB", 2 * mib) + &service;
+        texts::ended_without_memory(&mib).colon(&command)
     }
 }

@@ -59,7 +59,7 @@ async fn run(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun
     let mut running = prepared.sandbox.start(&prepared.launch.process).await?;
     instance.report(&InstanceRun::Starting)?;
     tokio::select! {
-        exit = running.exit() => Ok(outcome(exit.code, exit.cause("the process", texts::process_exited))),
+        exit = running.exit() => Ok(outcome(exit.code, exit.cause(texts::the_process_ended, texts::process_exited))),
         never = watch(instance, prepared) => match never {},
     }
 }
@@ -103,7 +103,7 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
         let is_enough: fn(&Verdict) -> bool = if is_first { is_good } else { is_answer };
         let depth = if is_first { Depth::Redirects } else { Depth::FirstResponse };
         let limit = if is_first { web::start_timeout(instance, prepared) } else { tolerance };
-        let mut why = Text::from("it does not respond");
+        let mut why = texts::service_is_silent();
         let is_late = tokio::select! {
             () = until_passed(instance, prepared, is_enough, depth, &mut why) => false,
             () = patience::used_up(prepared.sandbox.group(), limit) => true,
@@ -173,7 +173,7 @@ async fn until_passed(
 async fn check(instance: &Instance, prepared: &Prepared, depth: Depth) -> Verdict {
     let port = prepared.launch.port;
     if prepared.front.is_some() && instance.network.connect(port).await.is_err() {
-        return Verdict::Silent(format!("the process does not listen at 0.0.0.0:{port}").into());
+        return Verdict::Silent(texts::service_does_not_listen_at(&port));
     }
 
     match prepared.entry_point.as_ref().and_then(|entry_point| entry_point.check.as_ref()) {

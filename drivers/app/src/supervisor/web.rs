@@ -63,7 +63,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
             started = watch.start() => {
                 let Err(why) = started else { break running };
                 if running.ran_out_of_memory() {
-                    (why.semicolon(&format!("it {}", instance.out_of_memory())), None)
+                    (why.semicolon(&texts::it_ended(&instance.out_of_memory())), None)
                 } else {
                     (why, None)
                 }
@@ -87,7 +87,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
 }
 
 fn process_ended(exit: &Exit) -> Text {
-    exit.cause("the process", texts::process_exited)
+    exit.cause(texts::the_process_ended, texts::process_exited)
 }
 
 /// Runs `work`, and fails if `deadline` completes first.
@@ -129,7 +129,7 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
         let (why, pause) = match verdict {
             Ok(Verdict::Good) => return Ok(()),
             Ok(Verdict::Broken(why)) if broken >= BROKEN_CHECKS_MAX && !is_patient => {
-                return Err(Text::list(&[why, format!("{broken} times in a row").into()]));
+                return Err(Text::list(&[why, texts::times_in_a_row(&broken)]));
             }
             Ok(Verdict::Bad(why) | Verdict::Broken(why)) => {
                 if why != last {
@@ -141,7 +141,7 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
             // If the deadline cut this check short, report the previous check's error, which is more
             // informative.
             Err(()) if !last.is_empty() && asked_at.elapsed() < limit / 2 => break last,
-            Err(()) => break "the process accepts connections, but does not respond".into(),
+            Err(()) => break texts::process_only_accepts(),
         };
 
         last = why;
@@ -150,7 +150,7 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
         }
     };
 
-    Err(Text::from(format!("it was not healthy within {} s", limit.as_secs())).colon(&cause))
+    Err(texts::not_healthy_within(&limit.as_secs()).colon(&cause))
 }
 
 /// A reading of the sandbox's counters.
@@ -226,7 +226,7 @@ impl<'a> Watch<'a> {
     }
 
     async fn keep_running(&self, first: Running<'a>) -> Infallible {
-        let mut started = Ok(first);
+        let mut started: io::Result<_> = Ok(first);
         let mut backoff = first_backoff(self.instance);
         loop {
             let start = Instant::now();
@@ -235,7 +235,7 @@ impl<'a> Watch<'a> {
                     exit = running.exit() => process_ended(&exit),
                     why = self.until_hung() => why,
                 },
-                Err(error) => Text::from(io::Error::to_string(&error)),
+                Err(error) => Text::of(&error),
             };
 
             if start.elapsed() > STABLE_AFTER {
@@ -288,18 +288,16 @@ impl<'a> Watch<'a> {
     }
 
     fn silent_for(&self, time: Duration) -> Text {
+        let seconds = time.as_secs();
         if self.prepared.entry_point.as_ref().is_some_and(|entry_point| entry_point.check.is_some()) {
-            return format!("the image's HEALTHCHECK has not succeeded for {} s", time.as_secs()).into();
+            return texts::image_check_silent(&seconds);
         }
 
-        let hint = match self.instance.spec.order.program.health.kind {
-            HealthKind::Automatic => {
-                " to a request for its first page; if that page is only slow, push with --health-check PATH"
-            }
-            HealthKind::Http { .. } => " to its health check",
-            HealthKind::Port | HealthKind::Process => "",
-        };
-        format!("the process has not responded for {} s{hint}", time.as_secs()).into()
+        match self.instance.spec.order.program.health.kind {
+            HealthKind::Automatic => texts::process_silent_to_first_page(&seconds),
+            HealthKind::Http { .. } => texts::process_silent_to_check(&seconds),
+            HealthKind::Port | HealthKind::Process => texts::process_silent(&seconds),
+        }
     }
 
     /// Repeats the health check until the process responds. Returns the reason if the response is unhealthy.

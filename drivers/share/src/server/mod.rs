@@ -33,7 +33,7 @@ use scp_host::{
     watchdog::{HEALTHY_PROBE_INTERVAL, PROBE_INTERVAL, Watchdog},
 };
 use scp_model::{
-    Epoch, ResourceId,
+    Epoch, ResourceId, texts,
     volume::{NFS_PORT, share_namespace},
 };
 use serde::{Deserialize, Serialize};
@@ -375,11 +375,7 @@ impl Shares {
         let usage = self.query_usage(volume, &mut None).await;
         let usage = usage
             .map_err(|error| explain_answer(&files, Err(error)).expect_err("an error stays an error"))?;
-        files
-            .export()
-            .ping()
-            .await
-            .map_err(|_| io::Error::other(scp_model::texts::share_export_has_ended()))?;
+        files.export().ping().await.map_err(|_| io::Error::other(texts::share_export_has_ended()))?;
         Ok(usage)
     }
 
@@ -392,7 +388,7 @@ impl Shares {
     /// Queries ganesha, through the connection in `kept` if that works.
     async fn query_usage(&self, volume: ResourceId, kept: &mut Option<Probe>) -> io::Result<Usage> {
         if !self.server_files(volume).device().exists() {
-            return Err(io::Error::other(scp_model::texts::file_system_not_mounted_yet()));
+            return Err(io::Error::other(texts::file_system_not_mounted_yet()));
         }
 
         let probe = match kept.take().filter(|probe| !probe.connection.is_closed()) {
@@ -455,16 +451,16 @@ fn explain_answer(files: &Files, answer: io::Result<()>) -> io::Result<()> {
 
     let ganesha = Supervised::at(files.ganesha());
     answer.map_err(|error| match ganesha.pid() {
-        Some(_) => io::Error::other(format!("the share's server does not answer yet: {error}")),
+        Some(_) => io::Error::other(texts::share_server_does_not_answer_yet().colon(&error)),
         None if !fs::metadata(ganesha.log()).is_ok_and(|metadata| metadata.len() > 0) => {
-            io::Error::other("the share's server has not started yet")
+            io::Error::other(texts::share_server_not_started_yet())
         }
-        None => io::Error::other(format!("the share's server has ended: {}", ganesha.last_log_line())),
+        None => io::Error::other(texts::share_server_has_ended().colon(&ganesha.last_log_line())),
     })
 }
 
 fn no_head(error: &io::Error) -> io::Error {
-    io::Error::other(format!("the head of the volume does not answer: {error}"))
+    io::Error::other(texts::share_head_does_not_answer().colon(error))
 }
 
 async fn head_size(server: &Server) -> io::Result<u64> {

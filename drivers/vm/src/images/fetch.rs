@@ -295,7 +295,7 @@ impl Images {
     pub(super) async fn on_disk<T: Send + 'static>(
         &self,
         doing: &str,
-        work: impl FnOnce(&super::store::Store) -> std::io::Result<T> + Send + 'static,
+        work: impl FnOnce(&super::store::Store) -> io::Result<T> + Send + 'static,
     ) -> Result<T, DriverError> {
         let store = self.store.clone();
         let done = tokio::task::spawn_blocking(move || work(&store)).await;

@@ -217,11 +217,8 @@ fn kernel() -> String {
 
 async fn qemu_version() -> io::Result<String> {
     let output = program::run(Command::new(QEMU).arg("--version").env("PATH", SEARCH_PATH)).await?;
-    output
-        .lines()
-        .next()
-        .map(str::to_owned)
-        .ok_or_else(|| io::Error::other(format!("{QEMU} does not tell its version")))
+    let version = output.lines().next().map(str::to_owned);
+    version.ok_or_else(|| io::Error::other(format!("{QEMU} does not tell its version")))
 }
 
 /// This server's physical resources, with the disk that holds `dir`.

@@ -23,9 +23,9 @@ impl Head {
         let events = self.events.clone();
         tokio::spawn(async move {
             let zeroed = run(&link, &events).await;
-            drop(done.send(
-                zeroed.map_err(|error| texts::explanation(&"the damaged blocks cannot be zeroed", &error)),
-            ));
+            let outcome =
+                zeroed.map_err(|error| texts::explanation(&"the damaged blocks cannot be zeroed", &error));
+            drop(done.send(outcome));
         });
     }
 }

@@ -16,8 +16,6 @@ use scp_model::Digest;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 
-use crate::tool::Context;
-
 /// The version of the files in `merge/`.
 const FORMAT: u32 = 1;
 /// Maximum size of the manifest, which is enough for the largest build. A client of the share could replace

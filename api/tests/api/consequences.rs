@@ -1,12 +1,17 @@
 //! Tests of the consequences that a dry run reports.
 
 use axum::http::Method;
-use scp_model::{Report, database::Engine};
+use scp_model::{
+    Epoch, Report, Unit,
+    database::Engine,
+    volume::{Contents, Replica},
+};
 use serde_json::{Value, json};
 
 use crate::{
     apps::{push, report},
     city::FakeCity,
+    two_people::{RULE, approve, opened},
 };
 
 /// The consequences of one request, each as `effect: sentence`.
@@ -61,7 +66,7 @@ async fn deleting_a_running_vm_names_what_goes_and_what_stays() {
     city.place(&id);
 
     let trashed = dry_run(&city, "member", "DELETE /v1/vms/web", Value::Null).await;
-    assert_has(&trashed, "trashes: VM web goes to the trash for ");
+    assert_has(&trashed, "trashes: VM web goes to the trash for 7 days.");
     assert_has(&trashed, "interrupts: VM web stops.");
     assert_has(&trashed, "keeps: Volume data stays, with its data.");
     assert!(trashed[0].starts_with("trashes: "), "nothing is deleted for good: {trashed:#?}");
@@ -234,5 +239,108 @@ async fn what_locks_the_caller_out_is_said_in_the_second_person() {
         ("DELETE /v1/users/admin", Value::Null, "You delete your own account"),
     ] {
         assert_has(&dry_run(&city, "admin", request, body).await, &format!("interrupts: {start}"));
+    }
+}
+
+#[tokio::test]
+async fn a_precise_sentence_replaces_the_general_one() {
+    let city = FakeCity::new().await;
+    city.place(&city.vm("web").await);
+    assert_eq!(
+        dry_run(&city, "member", "POST /v1/vms/web/stop", Value::Null).await,
+        ["interrupts: VM web stops."]
+    );
+}
+
+#[tokio::test]
+async fn abbreviations_keep_their_capitals() {
+    let city = FakeCity::new().await;
+    city.post("admin", "/v1/external-networks", json!({ "name": "public", "range": "192.0.2.8/30" }))
+        .await
+        .ok();
+    let lines = dry_run(&city, "member", "POST /v1/floating-ips", json!({ "name": "town" })).await;
+    assert_has(&lines, "creates: Floating IP town is created.");
+}
+
+#[tokio::test]
+async fn an_approval_is_used_up_by_its_change_and_closed_by_its_withdrawal() {
+    let city = FakeCity::new().await;
+    city.put("manager", RULE, json!({ "approvers": ["manager", "auditor"] })).await.ok();
+    let change = json!({ "approvers": [] });
+    let number = opened(city.put("manager", RULE, change.clone()).await);
+    approve(&city, "auditor", &number).await.ok();
+
+    let lines = dry_run(&city, "manager", &format!("PUT {RULE}"), change).await;
+    assert_has(&lines, &format!("changes: This change uses up approval {number}."));
+    let lines = dry_run(&city, "manager", &format!("DELETE /v1/approvals/{number}"), Value::Null).await;
+    assert_has(&lines, &format!("changes: This change closes approval {number}."));
+}
+
+#[tokio::test]
+async fn a_revert_loses_only_the_contents_of_a_used_volume() {
+    let city = FakeCity::new().await;
+    city.image("monday").await;
+    city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10 })).await.ok();
+
+    let revert = json!({ "image": "monday", "revert": true, "purge": true });
+    let lines = dry_run(&city, "member", "PATCH /v1/volumes/data", revert.clone()).await;
+    assert_has(&lines, "changes: Volume data gets other contents.");
+    assert!(!lines.concat().contains("for good"), "{lines:#?}");
+
+    let mut state = city.cluster.snapshot();
+    let id = *state.storage.volumes.keys().next().expect("the volume");
+    let replica = Replica {
+        epoch: Epoch(1),
+        disk: None,
+        is_in_sync: true,
+        since: state.time,
+        defect: None,
+        accepted: None,
+        storage: Default::default(),
+    };
+    let status = state.storage.volumes.get_mut(&id).expect("the volume");
+    status.replicas.insert(city.cluster.node, replica);
+    status.contents = Contents::Equal;
+    state.derived.seats.extend([(city.cluster.node, Unit::Replica(id))]);
+    city.cluster.reset(state);
+
+    let lines = dry_run(&city, "member", "PATCH /v1/volumes/data", revert).await;
+    assert_has(&lines, "replaces: The contents of volume data are replaced for good.");
+}
+
+#[tokio::test]
+async fn a_database_names_the_loss_of_its_last_writing_user() {
+    let city = FakeCity::new().await;
+    report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
+    let password = "a long s3cret of the database";
+    let database = json!({ "name": "ledger", "engine": "mysql", "members": 1, "password": password });
+    city.post("member", "/v1/databases", database).await.ok();
+
+    let change = json!({ "read_only": { "ledger": true } });
+    let warning = "interrupts: No user of database ledger can then write.";
+    assert_has(&dry_run(&city, "member", "PATCH /v1/databases/ledger", change.clone()).await, warning);
+
+    let user = json!({ "user": { "name": "clerk", "password": password } });
+    patch(&city, "member", "/v1/databases/ledger", user).await;
+    let lines = dry_run(&city, "member", "PATCH /v1/databases/ledger", change).await;
+    assert!(!lines.concat().contains(warning), "{lines:#?}");
+}
+
+#[tokio::test]
+async fn a_single_consequence_is_never_folded() {
+    let city = FakeCity::new().await;
+    let create = |number: usize| {
+        let resources = json!({ "vcpus": 1, "memory_mib": 64, "disk_mib": 64 });
+        let body = json!({ "name": format!("size-{number}"), "resources": resources });
+        json!({ "method": "POST", "path": "/v1/flavors", "body": body })
+    };
+
+    for (count, last) in [(101, " is created."), (102, "Further consequences of this kind: 2.")] {
+        let requests: Vec<Value> = (0..count).map(create).collect();
+        let result = city.post("admin", "/v1/dry-run", json!({ "requests": requests })).await.ok();
+        assert!(
+            result["consequences"][100]["text"].as_str().is_some_and(|text| text.ends_with(last)),
+            "{result}"
+        );
     }
 }

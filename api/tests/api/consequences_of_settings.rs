@@ -95,7 +95,7 @@ async fn a_drain_names_the_vm_that_cannot_move() {
 
     let lines = dry_run(&city, "admin", "POST /v1/nodes/n1/drain", Value::Null).await;
     assert_has(&lines, "changes: Node n1 hands its services over to other servers.");
-    assert_has(&lines, "interrupts: VM web stops");
+    assert_has(&lines, "interrupts: VM web stops only once node n1 is off: ");
 }
 
 #[tokio::test]

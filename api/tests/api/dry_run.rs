@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::{
+    apps::package,
     ask::Reply,
     city::{FakeCity, PASSWORD},
     permissions,
@@ -165,10 +166,12 @@ const SEEDS: u64 = 6;
 const STEPS: usize = 90;
 
 /// The kinds that the random changes touch, with their collections.
-const KINDS: [(&str, &str); 9] = [
+const KINDS: [(&str, &str); 11] = [
     ("vm", "vms"),
     ("volume", "volumes"),
     ("database", "databases"),
+    ("app", "apps"),
+    ("port", "ports"),
     ("network", "networks"),
     ("security_group", "security-groups"),
     ("keypair", "keypairs"),
@@ -177,7 +180,7 @@ const KINDS: [(&str, &str); 9] = [
     ("user", "users"),
 ];
 /// The kinds that have a trash, which come first.
-const TRASHED_KINDS: usize = 3;
+const TRASHED_KINDS: usize = 4;
 /// The fields that the random changes set.
 const SETTINGS: [&str; 5] = ["name", "labels", "protected", "size_mib", "enabled"];
 const PUBLIC_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
@@ -202,6 +205,8 @@ fn creation(dice: &mut Dice, kind: &str, name: &str, project: &str) -> Value {
         "vm" => json!({ "project": project, "flavor": "small", "image": "debian" }),
         "volume" => json!({ "project": project, "size_mib": 10 }),
         "database" => json!({ "project": project, "engine": "mysql", "members": 1, "password": PASSWORD }),
+        "app" => json!({ "project": project, "settings": { "program": { "runtime": "static" } } }),
+        "port" => json!({ "project": project, "network": "default" }),
         "keypair" => json!({ "project": project, "public_key": PUBLIC_KEY }),
         "flavor" => json!({ "resources": { "vcpus": 1, "memory_mib": 64, "disk_mib": 64 } }),
         "project" => json!({ "department": "default" }),
@@ -215,7 +220,8 @@ fn creation(dice: &mut Dice, kind: &str, name: &str, project: &str) -> Value {
 
 /// A random request. There are few names, so that most requests meet an object, in use or in the trash.
 fn random_request(dice: &mut Dice) -> Value {
-    let kinds = dice.pick(&[&KINDS[..TRASHED_KINDS], &KINDS[..]]);
+    // Ports are as frequent as the kinds with a trash, because most of their creations lack a network.
+    let kinds = dice.pick(&[&KINDS[..=TRASHED_KINDS], &KINDS[..]]);
     let (kind, collection) = dice.pick(kinds);
     let name = format!("{}-{}", kind.replace('_', "-"), dice.pick(&[1, 1, 1, 2]));
     let project = dice.pick(&["default", "default", "default", "default", "other", "project-1"]);
@@ -244,11 +250,11 @@ fn random_request(dice: &mut Dice) -> Value {
     json!({ "method": method, "path": path, "body": body })
 }
 
-/// Whether the oracle follows an object. A VM's root disk is a part of the VM, and has no entry in the trash.
+/// Whether the oracle follows an object. A VM's root disk and port are parts of the VM, and have no entry in the trash.
 fn is_followed(kind: &str, object: &Value) -> bool {
-    let is_root_disk =
-        kind == "volume" && !object["name"].as_str().is_some_and(|name| name.starts_with("volume-"));
-    KINDS.iter().any(|(known, _)| *known == kind) && !is_root_disk
+    let is_named_after_kind = object["name"].as_str().is_some_and(|name| name.starts_with(kind));
+    let is_part = ["volume", "port"].contains(&kind) && !is_named_after_kind;
+    KINDS.iter().any(|(known, _)| *known == kind) && !is_part
 }
 
 #[derive(PartialEq)]
@@ -299,13 +305,20 @@ fn observed(before: &BTreeMap<String, Place>, after: &BTreeMap<String, Place>) -
     effects
 }
 
-fn announced(result: &Value) -> Effects {
+/// An interruption or an opening stands for its object's change, but may also concern an object that stays as it is.
+fn announced(result: &Value, observed: &Effects) -> Effects {
     let mut effects = Effects::new();
     for consequence in result["consequences"].as_array().expect("consequences") {
         let object = &consequence["object"];
         let kind = object["kind"].as_str().unwrap_or_default().replace([' ', '-'], "_");
         let effect = consequence["effect"].as_str().expect("an effect");
-        let effect = if effect == "alters" { "changes" } else { effect };
+        let is_changed =
+            object["id"].as_str().and_then(|id| observed.get(id)).is_some_and(|fate| fate == "changes");
+        let effect = match effect {
+            "alters" => "changes",
+            "interrupts" | "leaves_open" if is_changed => "changes",
+            other => other,
+        };
         if is_followed(&kind, object) && ["deletes", "trashes", "creates", "changes"].contains(&effect) {
             let known = effects.entry(id_of(object)).or_insert_with(|| effect.to_owned());
             assert_eq!(known.as_str(), effect, "an object has two fates: {result}");
@@ -346,7 +359,10 @@ async fn what_a_dry_run_announces_is_what_the_change_then_does() {
         let mut before = places(&city).await;
         for step in 0..STEPS {
             let user = dice.pick(&["admin", "admin", "admin", "manager", "member", "reader", "stranger"]);
-            let request = random_request(&mut dice);
+            let mut request = random_request(&mut dice);
+            if request["path"] == "/v1/apps" {
+                request["body"]["settings"]["package"] = package(&city, "member").await.into();
+            }
             let context = format!("seed {seed}, step {step}, {user}: {request}");
 
             let result = dry_run(&city, user, json!([request])).await.ok();
@@ -355,7 +371,10 @@ async fn what_a_dry_run_announces_is_what_the_change_then_does() {
 
             let after = places(&city).await;
             let effects = observed(&before, &after);
-            assert_eq!(announced(&result), effects, "{context}: {result}");
+            assert_eq!(announced(&result, &effects), effects, "{context}: {result}");
+            if !effects.is_empty() {
+                seen.extend(request["path"].as_str().map(str::to_owned));
+            }
             seen.extend(effects.into_values());
             seen.extend(refusal["code"].as_str().map(str::to_owned));
             before = after;
@@ -364,5 +383,8 @@ async fn what_a_dry_run_announces_is_what_the_change_then_does() {
 
     for outcome in ["creates", "changes", "trashes", "deletes", "forbidden", "not_found", "name_taken"] {
         assert!(seen.contains(outcome), "no change had the outcome {outcome}");
+    }
+    for collection in ["/v1/apps", "/v1/ports"] {
+        assert!(seen.contains(collection), "nothing was created in {collection}");
     }
 }

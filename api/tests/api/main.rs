@@ -25,6 +25,7 @@ mod compute;
 mod concealment;
 mod consequences;
 mod consequences_of_settings;
+mod consequences_of_shortages;
 mod database_users;
 mod disks;
 mod dry_run;

@@ -246,7 +246,7 @@ async fn a_volume_lists_its_own_snapshots_and_is_reverted_to_one() {
     patch(&city, &data, json!({ "vm": "" })).await.ok();
     let revert = json!({ "image": tuesday, "revert": true, "purge": true });
     let lines = crate::consequences::dry_run(&city, "member", &format!("PATCH {data}"), revert.clone()).await;
-    crate::consequences::assert_has(&lines, "replaces: The contents of volume data are replaced");
+    crate::consequences::assert_has(&lines, "changes: Volume data gets other contents.");
 
     let reverted = patch(&city, &data, revert).await.ok();
     assert_eq!(reverted["image"]["name"], "tuesday");

@@ -83,13 +83,15 @@ export function Consequences({ of: { consequences, isUnknown } }: { of: Preview 
   const [only] = consequences;
   // The form itself says that its object is changed or created.
   const isPlain = !only || (consequences.length === 1 && ["changes", "creates"].includes(only.effect));
-  const folded = consequences.slice(UNFOLDED_MAX);
+  // The fold would take as much room as a single consequence.
+  const shown = consequences.length > UNFOLDED_MAX + 1 ? UNFOLDED_MAX : consequences.length;
+  const folded = consequences.slice(shown);
   return (
     <>
       {!isPlain && (
         <div class={`notice consequences ${consequences.some(isGrave) ? "bad" : "idle"}`}>
           <strong>{t("Consequences")}</strong>
-          {lines(consequences.slice(0, UNFOLDED_MAX))}
+          {lines(consequences.slice(0, shown))}
           {folded.length > 0 && (
             <details>
               <summary>{t("Further consequences: {count}", { count: folded.length })}</summary>

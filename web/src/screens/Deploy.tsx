@@ -219,12 +219,21 @@ const deployFields = (staged: Staged, existing: Existing) => ({
 
 /** A deployment unpacks its archive, and has no dry run. This is what the form knows of the push that it starts. */
 function pushToPreview(staged: Staged, existing: Existing, it: Values) {
-  const database = databaseOf(existing, it);
-  // The name of a new database is chosen only with the archive's settings.
-  const databases = database && !isEngine(database) ? [{ name: database }] : [];
-  const name = existing.chosen?.name ?? it.name;
+  const chosen = databaseOf(existing, it);
+  const stated = chosen ? [chosen] : (staged.settings?.databases ?? []);
+  // The server fills in the empty names: of a new database, of the application's only one, and of its own share.
+  const wanted = stated.map((word) => (isEngine(word) ? { name: "", engine: word } : { name: word }));
+  const [first = { name: "" }, ...others] = wanted;
+  const dump = { file: "", replace_data: !!it.replace_data };
   return call("POST", "/v1/operations", {
-    push: { name, project: staged.project.id, databases, change: { package: staged.id } },
+    push: {
+      name: existing.chosen?.name ?? it.name,
+      project: staged.project.id,
+      databases: it.dump || it.packaged_dump ? [{ ...first, dump }, ...others] : wanted,
+      shares: isNewPersistent(staged) || it.shared ? [""] : [],
+      take_over: it.take_over ? it.take_over === "true" : undefined,
+      change: { package: staged.id },
+    },
   });
 }
 
@@ -234,7 +243,7 @@ const deploy = (staged: Staged, existing: Existing) =>
     manual: "operating/applications",
     fields: deployFields(staged, existing),
     preview: (it) => pushToPreview(staged, existing, it),
-    // The preview has no dump, which is uploaded only at the submission.
+    // The name is needed even if the server cannot say what is dropped.
     confirm: (it) => !!it.replace_data && (existing.chosen?.name ?? it.name),
     command: (it) => [
       ["app", "push", staged.source.words, option("--name", existing.chosen?.name ?? it.name)],

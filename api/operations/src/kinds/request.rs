@@ -32,7 +32,10 @@ pub fn admit(call: &Call, request: &mut Request) -> Result<Admitted, Problem> {
 /// Adds the request's uploaded files to its record.
 pub fn attach_files(call: &Call, request: &mut Request, work: &mut Workflow) -> Result<(), Problem> {
     for id in request.files() {
-        work.files.push(archive(call, work.project, id)?);
+        // A dump is uploaded only after its import has been confirmed, so a dry run may lack its id.
+        if !(call.is_dry_run() && id.is_empty()) {
+            work.files.push(archive(call, work.project, id)?);
+        }
     }
     Ok(())
 }

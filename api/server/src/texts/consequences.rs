@@ -7,6 +7,9 @@ scp_model::catalogue! {
     titled_login_directory(name) = "login directory {name}";
     titled_backup_target(name) = "backup target {name}";
     titled_approval(number) = "approval {number}";
+    titled_floating_ip(name) = "floating IP {name}";
+    titled_api_token(name) = "API token {name}";
+    titled_iscsi_export(name) = "iSCSI export {name}";
     titled_on_node(object, node) = "{object} of {node}";
     would_do_more(count) = "further consequences of this kind: {count}";
     would_delete_hidden(count) = "deleted objects that you may not see: {count}";
@@ -21,9 +24,11 @@ scp_model::catalogue! {
     would_trash_with(object, vm) = "{object} goes to the trash with {vm}";
     would_return(object) = "{object} returns from the trash";
     would_keep(object) = "{object} stays, with its data";
-    would_close(object) = "{object} is closed";
+    would_close(object) = "this change closes {object}";
+    would_use_approval(object) = "this change uses up {object}";
     would_start(object) = "{object} starts";
     would_stop(object) = "{object} stops";
+    would_stop_once_off(object, node) = "{object} stops only once {node} is off";
     would_pause(object) = "{object} pauses";
     would_restart(object) = "{object} restarts";
     would_lose_access(object, data) = "{object} loses its access to {data}";
@@ -60,6 +65,7 @@ scp_model::catalogue! {
     would_change_outside_record(name) = "the record of a copy of {name} outside the city changes";
     would_drain(object) = "{object} hands its services over to other servers";
     would_lose_quorum(object) = "without {object}, the city has no quorum";
+    bring_servers_back_first(nodes) = "bring {nodes} back first";
     would_empty_disk(object) = "{object} no longer offers its capacity, and its replicas move to other disks";
 
     would_publish_image(object) = "every project of the city can then read all data in {object}";
@@ -74,7 +80,9 @@ scp_model::catalogue! {
     would_lose_tpm(object) = "{object} loses its TPM, and the keys in it";
     would_resize_at_start(object) = "{object} gets its new processors and memory at its next start";
     would_grow(object, size) = "{object} grows to {size} immediately, and can never shrink again";
+    would_lack_replicas(object, count, wanted) = "{object} gets only {count} of its {wanted} replicas, and waits for another server for the rest";
     would_replace_contents(object) = "the contents of {object} are replaced for good";
+    would_replace_unused(object) = "{object} gets other contents. It has not been used, so nothing is lost";
     would_replace_and_keep(object, time) = "the contents of {object} are replaced. The present ones stay in a snapshot until {time}";
     would_accept_loss(object) = "the damaged or missing data of {object} is lost for good. Restoring a backup may lose less";
     would_encrypt(object) = "{object} is encrypted, which cannot be undone";
@@ -83,6 +91,10 @@ scp_model::catalogue! {
     would_open_share(object) = "every VM and application in its network can then read and write all files of {object}";
 
     would_restart_members(object) = "the members of {object} restart one at a time";
+    would_restart_only_member(object) = "{object} is unavailable while its only running member restarts";
+    would_hold_commits(object) = "commits to {object} stop while its second member restarts, because no third one is running";
+    would_lack_members(object, count, wanted) = "{object} gets only {count} of its {wanted} members, and waits for another server for the rest";
+    would_await_second_member(object) = "commits to {object} wait until a second server can run a member";
     would_switch_primary(object) = "{object} gets another primary, and its connections end";
     would_convert_database(object) = "{object} is unavailable while its version is changed";
     would_discard_writes(object, time) = "everything written to {object} after {time} is discarded, and remains only in the backups";
@@ -94,10 +106,13 @@ scp_model::catalogue! {
     would_finish_rotation(object, user) = "programs that log in to {object} with the former password of {user} lose their access";
     would_cancel_rotation(object, user) = "programs that log in to {object} with the new password of {user} lose their access";
     would_make_read_only(object, user) = "the sessions of {user} in {object} end, and the user can then only read";
+    would_lose_last_writer(object) = "no user of {object} can then write";
     would_lower_durability(object) = "{object} can then lose committed transactions when its primary's server fails";
     would_admit_plain_text(object) = "{object} admits outside clients without TLS, whose data travels unencrypted";
     would_require_tls(object) = "{object} refuses outside clients without TLS";
     would_import_dump(object) = "the dump can replace existing tables of {object}";
+    would_seed(object) = "the dump is imported into {object}, unless that has tables already";
+    would_drop_tables(object) = "the dump replaces all tables of its logical database in {object}, and their data is lost for good";
 
     would_release(object) = "{object} gets a new release";
     would_replace_package(object) = "another package replaces the code of {object}, and gets its variables and data";

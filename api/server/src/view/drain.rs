@@ -19,7 +19,7 @@ use scp_model::{
 use scp_state::{Hold, State};
 
 use super::{
-    impact::{affected, command_line, project, title, with_project},
+    impact::{affected, command_line, project, servers_to_bring_back, title, with_project},
     warnings::named,
 };
 use crate::{texts, v1};
@@ -232,11 +232,13 @@ fn advise_drained(state: &State, name: &str, impact: &Impact, names: Names) -> R
     let remedies: Vec<Remedy> = remedies.into_iter().take(COMMANDS_MAX).collect();
 
     let commands = command_line(state, &remedies, names).unwrap_or_else(|| "scpctl token create".to_owned());
+    let remedy = match servers_to_bring_back(state, &remedies) {
+        Some(step) => step.capitalised().period(),
+        None => message::run_this_then_repeat().text().colon(&commands),
+    };
+
     let held: Vec<_> = held.into_iter().map(|service| title(state, service, names)).collect();
-    RemovalAdvice {
-        detail: Some(message::drained_server_keeps(name, named(&held)).text()),
-        remedy: message::run_this_then_repeat().text().colon(&commands),
-    }
+    RemovalAdvice { detail: Some(message::drained_server_keeps(name, named(&held)).text()), remedy }
 }
 
 fn advise_waiting(name: &str, count: usize) -> RemovalAdvice {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt::Display};
 use scp_api_core::view::{Names, node_reference};
 use scp_model::{
     Kind, ResourceId, ResourceKey, Subject, Text, Unit,
-    health::impact::{Cause, Effect, Impact, Pause, Remedy},
+    health::impact::{Cause, Effect, Impact, Pause, Remedy, Stop},
     message, texts as terms,
 };
 use scp_state::State;
@@ -29,7 +29,7 @@ pub(super) fn affected(state: &State, impact: &Impact, names: Names) -> Vec<v1::
                 (cause, texts::only_when_server_is_off(&why).into())
             }
             Effect::Pauses(pause) => why_it_pauses(state, *pause, names),
-            Effect::Stops(stop) => why_it_stops(state, &stop.cause, names),
+            Effect::Stops(stop) => why_it_stops(state, stop, names),
         };
 
         v1::AffectedService {
@@ -105,7 +105,16 @@ fn why_it_pauses(state: &State, pause: Pause, names: Names) -> (EffectCause, Str
     (cause, why.english())
 }
 
-pub(super) fn why_it_stops(state: &State, cause: &Cause, names: Names) -> (EffectCause, String) {
+/// The cause of a stop, with the servers whose return prevents it.
+pub(super) fn why_it_stops(state: &State, stop: &Stop, names: Names) -> (EffectCause, String) {
+    let (cause, why) = describe_cause(state, &stop.cause, names);
+    match servers_to_bring_back(state, &stop.remedies) {
+        Some(step) if cause != EffectCause::Dependency => (cause, Text::of(&why).semicolon(&step).into()),
+        Some(_) | None => (cause, why),
+    }
+}
+
+fn describe_cause(state: &State, cause: &Cause, names: Names) -> (EffectCause, String) {
     let (cause, why) = match cause {
         Cause::NoQuorum => (EffectCause::NoQuorum, message::stops_without_quorum()),
         Cause::NoReplica => (EffectCause::NoReplica, message::stops_without_replica()),
@@ -119,26 +128,37 @@ pub(super) fn why_it_stops(state: &State, cause: &Cause, names: Names) -> (Effec
     (cause, why.english())
 }
 
-/// The remedies as one line for a shell; `None` if there are none.
+/// The remedy for which there is no command; `None` if no server has to return.
+pub(super) fn servers_to_bring_back(state: &State, remedies: &[Remedy]) -> Option<Text> {
+    let mut servers = Vec::new();
+    for remedy in remedies {
+        if let Remedy::BringBack(id) = remedy {
+            servers.push(node_reference(state, *id).name);
+        }
+    }
+    if servers.is_empty() { None } else { Some(texts::bring_servers_back_first(&Text::list(&servers))) }
+}
+
+/// The remedies that are commands, as one line for a shell; `None` if there are none.
 pub(super) fn command_line(state: &State, remedies: &[Remedy], names: Names) -> Option<String> {
     let node = |id| node_reference(state, id).name;
     let command = |remedy: &Remedy| match *remedy {
-        Remedy::Uncordon(id) => format!("scpctl node uncordon {}", node(id)),
-        Remedy::BringBack(id) => format!("scpctl node explain {}", node(id)),
+        Remedy::Uncordon(id) => Some(format!("scpctl node uncordon {}", node(id))),
+        Remedy::BringBack(_) => None,
         Remedy::SetMembers(id, count) => {
             let (name, project) = argument(state, Kind::Database, id, names);
-            format!("scpctl db resize {name} --members {count}{project}")
+            Some(format!("scpctl db resize {name} --members {count}{project}"))
         }
         Remedy::SetReplicas(id, count) => {
             let (name, project) = argument(state, Kind::Volume, id, names);
-            format!("scpctl volume replicas {name} {count}{project}")
+            Some(format!("scpctl volume replicas {name} {count}{project}"))
         }
-        Remedy::Purge(id) => format!("scpctl trash purge {id}"),
-        Remedy::EndMaintenance => "scpctl maintenance end".to_owned(),
-        Remedy::AddServer => "scpctl token create".to_owned(),
+        Remedy::Purge(id) => Some(format!("scpctl trash purge {id}")),
+        Remedy::EndMaintenance => Some("scpctl maintenance end".to_owned()),
+        Remedy::AddServer => Some("scpctl token create".to_owned()),
     };
 
-    let commands: Vec<String> = remedies.iter().map(command).collect();
+    let commands: Vec<String> = remedies.iter().filter_map(command).collect();
     if commands.is_empty() { None } else { Some(commands.join(" && ")) }
 }
 

@@ -97,7 +97,7 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<Text> {
             return message::loss_would_stop_own(service).text();
         }
 
-        let (_, why) = why_it_stops(state, &stop.cause, seen.names);
+        let (_, why) = why_it_stops(state, stop, seen.names);
         let loss = message::loss_would_stop(node_reference(state, *node).name, service, why).text();
         match command_line(state, &stop.remedies, seen.names) {
             Some(command) => loss.then(&message::to_prevent_that().text().colon(&command)),
@@ -123,7 +123,7 @@ fn current_replicas<'a>(state: &'a State, status: &'a VolumeStatus) -> impl Iter
 }
 
 /// The members that are up and receive every commit.
-fn current_members(state: &State, status: &DatabaseStatus) -> usize {
+pub(super) fn current_members(state: &State, status: &DatabaseStatus) -> usize {
     let is_primary = |node: &NodeId| status.primary.or(status.former) == Some(*node);
     let members = status.members.iter().filter(|(node, member)| member.is_confirmed || is_primary(node));
     let members = members.filter(|(_, member)| member.phase != MemberPhase::Failing);

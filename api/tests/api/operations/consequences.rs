@@ -90,3 +90,28 @@ async fn a_push_names_the_database_that_it_replaces_and_its_rule_for_staff() {
     ];
     check(&city, cases).await;
 }
+
+#[tokio::test]
+async fn a_push_names_its_new_data_and_the_tables_that_its_dump_drops() {
+    let city = with_services().await;
+    let bind =
+        json!({ "database": "ledger", "user": "ledger", "schema": "ledger", "password": DATABASE_PASSWORD });
+    push(&city, "member", "shop", json!({ "bind": [bind] })).await.ok();
+
+    // As in the console's preview, the dump is not uploaded, and the server chooses the names.
+    let start = "POST /v1/operations";
+    let deploy = |app: &str, database: Value| json!({ "push": { "name": app, "project": "default", "databases": [database], "shares": [""] } });
+    let new = deploy("wiki", json!({ "engine": "mysql", "dump": {} }));
+    let cases = [
+        (start, new.clone(), "creates: Database wiki is created."),
+        (start, new.clone(), "creates: The dump is imported into database wiki,"),
+        (start, new, "creates: Share wiki-files is created."),
+        (start, deploy("shop", json!({ "dump": {} })), "changes: The dump is imported into database ledger,"),
+        (
+            start,
+            deploy("shop", json!({ "dump": { "replace_data": true } })),
+            "replaces: The dump replaces all tables of its logical database in database ledger,",
+        ),
+    ];
+    check(&city, cases).await;
+}

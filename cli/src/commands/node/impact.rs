@@ -20,7 +20,9 @@ fn title(preview: &v1::DrainPreview, service: &v1::AffectedService) -> String {
 }
 
 fn listed(titles: &[String]) -> String {
-    let (named, more) = titles.split_at(titles.len().min(NAMED_MAX));
+    // A count of one would take as much room as its name.
+    let shown = if titles.len() > NAMED_MAX + 1 { NAMED_MAX } else { titles.len() };
+    let (named, more) = titles.split_at(shown);
     let named = named.join(", ");
     if more.is_empty() { named } else { format!("{named} and {} more", more.len()) }
 }
@@ -93,6 +95,13 @@ pub fn verdict(name: &str, preview: &v1::DrainPreview) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_single_service_is_never_folded() {
+        let titles = vec!["VM a".to_owned(); NAMED_MAX + 2];
+        assert_eq!(listed(&titles[1..]), titles[1..].join(", "));
+        assert!(listed(&titles).ends_with(" and 2 more"));
+    }
 
     #[test]
     fn namesakes_are_told_apart_by_their_projects() {

@@ -18,7 +18,8 @@ use super::{
 use crate::texts;
 
 pub(super) fn report(out: &mut Report<'_>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     for row in specs::<App>(before, after) {
         let app = out.resource(Kind::App, row.id);
         report_data(out, &app, &row);
@@ -123,7 +124,8 @@ fn report_tasks(out: &mut Report<'_>, id: ResourceId, old: &AppStatus, new: &App
 /// Reports the databases and shares that an application gains or leaves.
 fn report_data(out: &mut Report<'_>, app: &Object, row: &SpecRow<'_, App>) {
     let data_of = |spec: Option<&App>| spec.map(|spec| spec.template.data()).unwrap_or_default();
-    let (used, needed) = (data_of(row.old), data_of(row.new));
+    let used = data_of(row.old);
+    let needed = data_of(row.new);
 
     // An application that returns from the trash only regains its own data.
     let own = data_of(out.before.spec_of::<App>(row.id));
@@ -149,7 +151,8 @@ fn site_of(state: &State, key: ResourceKey) -> Option<&Site> {
 }
 
 fn report_site(out: &mut Report<'_>, key: ResourceKey) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     let Some(old) = site_of(before, key) else { return };
     let new = site_of(after, key);
     let site = out.object(Subject::Resource(key));

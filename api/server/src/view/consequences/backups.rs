@@ -16,7 +16,8 @@ use super::{Effect, Object, Report, lifecycle::Existence, tables::rows};
 use crate::{texts, view::backup_targets};
 
 pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     let changed = rows(&before.backups.repositories, &after.backups.repositories);
     let mut repositories: BTreeSet<RepositoryKey> = changed.map(|row| row.key.clone()).collect();
 
@@ -75,9 +76,11 @@ fn retained(state: &State, key: &RepositoryKey, now: Timestamp) -> BTreeSet<Dige
 }
 
 fn report_deleted(out: &mut Report<'_>, key: &RepositoryKey) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     let Some(repository) = before.backups.repositories.get(key) else { return };
-    let (old, new) = (retained(before, key, after.time), retained(after, key, after.time));
+    let old = retained(before, key, after.time);
+    let new = retained(after, key, after.time);
 
     let mut counts = BTreeMap::new();
     for entry in old.difference(&new).filter_map(|snapshot| repository.catalog.get(snapshot)) {

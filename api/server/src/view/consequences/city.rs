@@ -7,8 +7,8 @@ use scp_api_core::{
     view::project_reference,
 };
 use scp_model::{
-    Kind, Name, Subject, health::alert::Alert, network::tunnel::TunnelEncryption, site::Certificate,
-    treaty::Treaty,
+    EventKind, Kind, Name, Subject, compliance::approval::ApprovalEvent, health::alert::Alert,
+    network::tunnel::TunnelEncryption, site::Certificate, treaty::Treaty,
 };
 
 use super::{
@@ -18,7 +18,8 @@ use super::{
 use crate::texts;
 
 pub(super) fn report(out: &mut Report<'_>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     report_mail(out);
     report_certificates(out);
     report_records(out);
@@ -34,7 +35,8 @@ pub(super) fn report(out: &mut Report<'_>) {
     let directories: BTreeSet<&Name> =
         before.providers().chain(after.providers()).map(|(name, _)| name).collect();
     for name in directories {
-        let (old, new) = (before.provider(name), after.provider(name));
+        let old = before.provider(name);
+        let new = after.provider(name);
         if old != new {
             let title = texts::titled_login_directory(name);
             let directory = out.city_object("directory", name.to_string(), title, Action::UserRead);
@@ -71,8 +73,10 @@ fn report_mail(out: &mut Report<'_>) {
 }
 
 fn report_certificates(out: &mut Report<'_>) {
-    let (before, after) = (out.before, out.after);
-    let (old, new) = (before.app_settings(), after.app_settings());
+    let before = out.before;
+    let after = out.after;
+    let old = before.app_settings();
+    let new = after.app_settings();
     if old.acme.is_some() && new.acme.is_none() {
         out.add_general(Effect::Interrupts, texts::would_end_renewals());
     }
@@ -99,7 +103,8 @@ fn report_certificates(out: &mut Report<'_>) {
 
 /// Reports approvals and the records of copies outside the city. They hold no data, so their end is only a change.
 fn report_records(out: &mut Report<'_>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     for row in rows(&before.tenancy.approvals, &after.tenancy.approvals) {
         let Some(approval) = row.new.or(row.old) else { continue };
         // The state drops expired approvals together with unrelated changes.
@@ -116,8 +121,11 @@ fn report_records(out: &mut Report<'_>) {
             title: texts::titled_approval(row.key),
             is_readable: out.call.allowed(Action::EventRead, project.map_or(Scope::City, Scope::Project)),
         };
+        let used = EventKind::Approval(ApprovalEvent::Used { number: *row.key });
         if row.new.is_some() {
             out.add_row(&object, row.old, row.new);
+        } else if after.events.iter().rev().any(|event| event.kind == used) {
+            out.add(Effect::Changes, &object, texts::would_use_approval(&object));
         } else {
             out.add(Effect::Changes, &object, texts::would_close(&object));
         }

@@ -3,7 +3,7 @@
 use scp_model::{
     Kind, Name, ResourceId, ResourceKey, Text, Unit,
     app::App,
-    database::{Database, settings, verifiers},
+    database::{Database, Durability, settings, verifiers},
     resource::Of,
     unit::sandbox::Power,
 };
@@ -11,13 +11,16 @@ use scp_workflow::text::mib;
 
 use super::{
     Effect, Object, Report, access,
-    tables::{rows, specs},
+    nodes::servers_for,
+    tables::{SpecRow, rows, specs},
 };
-use crate::texts;
+use crate::{texts, view::redundancy::current_members};
 
 pub(super) fn report(out: &mut Report<'_>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     for row in specs::<Database>(before, after) {
+        report_missing_servers(out, &row);
         let Some((old, new)) = row.old.zip(row.new) else { continue };
         let database = out.resource(Kind::Database, row.id);
 
@@ -27,7 +30,7 @@ pub(super) fn report(out: &mut Report<'_>) {
             setting.needs_restart && old.settings.get(setting.name) != new.settings.get(setting.name)
         });
         if new.restarts != old.restarts || size(new) != size(old) || is_encrypted || changes_at_restart {
-            report_interruption(out, row.id, texts::would_restart_members(&database));
+            report_restart(out, row.id, new);
         }
         if new.resources.disk_mib > old.resources.disk_mib {
             out.add(Effect::Alters, &database, texts::would_grow(&database, &mib(new.resources.disk_mib)));
@@ -66,6 +69,11 @@ pub(super) fn report(out: &mut Report<'_>) {
             }
         }
 
+        let has_writer = |spec: &Database| spec.users.keys().any(|user| !spec.read_only_users.contains(user));
+        if has_writer(old) && !has_writer(new) {
+            out.add(Effect::Interrupts, &database, texts::would_lose_last_writer(&database));
+        }
+
         for (user, verifier) in &old.users {
             match new.users.get(user) {
                 None => {
@@ -87,6 +95,38 @@ pub(super) fn report(out: &mut Report<'_>) {
             let database = out.resource(Kind::Database, *row.key);
             report_interruption(out, *row.key, texts::would_switch_primary(&database));
         }
+    }
+}
+
+fn report_restart(out: &mut Report<'_>, id: ResourceId, spec: &Database) {
+    let before = out.before;
+    let database = out.resource(Kind::Database, id);
+    let running = before.storage.databases.get(&id).map_or(0, |status| current_members(before, status));
+
+    let text = if running == 1 {
+        texts::would_restart_only_member(&database)
+    } else {
+        texts::would_restart_members(&database)
+    };
+    report_interruption(out, id, text);
+
+    if running == 2 && spec.durability != Durability::Local {
+        out.add(Effect::Interrupts, &database, texts::would_hold_commits(&database));
+    }
+}
+
+/// Reports a database that newly needs more servers than can run its members.
+fn report_missing_servers(out: &mut Report<'_>, row: &SpecRow<'_, Database>) {
+    let Some(new) = row.new else { return };
+    let database = out.resource(Kind::Database, row.id);
+    let servers = servers_for(out.after, Unit::Member(row.id));
+
+    if servers < usize::from(new.members) && row.old.is_none_or(|old| old.members < new.members) {
+        let effect = if row.old.is_some() { Effect::Changes } else { Effect::Creates };
+        out.add(effect, &database, texts::would_lack_members(&database, &servers, &new.members));
+    }
+    if servers < 2 && !new.may_be_alone() && row.old.is_none_or(Database::may_be_alone) {
+        out.add(Effect::Interrupts, &database, texts::would_await_second_member(&database));
     }
 }
 

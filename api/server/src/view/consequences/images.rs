@@ -6,7 +6,8 @@ use super::{Effect, Report, tables::rows};
 use crate::texts;
 
 pub(super) fn report(out: &mut Report<'_>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     for row in rows(&before.compute.images, &after.compute.images) {
         let Some((old, new)) = row.both() else { continue };
         let image = out.object(Subject::Image(old.id));

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use scp_model::{Subject, VmId, health::duration_ms};
+use scp_model::{Subject, Text, VmId, health::duration_ms, texts as terms};
 use scp_state::State;
 
 use super::{Effect, Object, Report};
 use crate::texts;
+
+const DAY_MS: u64 = 86_400_000;
 
 /// Where the API lists an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +70,7 @@ pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
             (Trashed { .. }, Live) => (Effect::Creates, texts::would_return(&object)),
             (Trashed { .. }, Absent) => (Effect::Deletes, texts::would_delete(&object)),
             (Absent | Live, Trashed { retention_ms }) => {
-                (Effect::Trashes, texts::would_trash(&object, &duration_ms(retention_ms)))
+                (Effect::Trashes, texts::would_trash(&object, &retention(retention_ms)))
             }
             (Live, Absent) => match restored_with(out, subject) {
                 Some(vm) => (Effect::Trashes, texts::would_trash_with(&object, &out.object(Subject::Vm(vm)))),
@@ -82,6 +84,13 @@ pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
             },
         };
         out.add(effect, &object, text);
+    }
+}
+
+fn retention(ms: u64) -> Text {
+    match ms / DAY_MS {
+        0 | 1 => duration_ms(ms).into(),
+        days => terms::count_days(&days),
     }
 }
 
@@ -103,7 +112,8 @@ fn restored_with(out: &Report<'_>, subject: Subject) -> Option<VmId> {
 pub(super) fn report_other_changes(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
     for &subject in differing {
         let object = out.object(subject);
-        let precise = [Effect::Replaces, Effect::Alters, Effect::Changes];
+        let precise =
+            [Effect::Replaces, Effect::Interrupts, Effect::LeavesOpen, Effect::Alters, Effect::Changes];
         if out.stays(subject) && !precise.into_iter().any(|effect| out.has(effect, &object)) {
             let text = if subject == Subject::City {
                 texts::would_change_city()

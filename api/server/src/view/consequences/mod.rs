@@ -84,7 +84,7 @@ struct Group {
     named: BTreeSet<(&'static str, String)>,
     /// The kind and id of each object that the caller may not read.
     hidden: BTreeSet<(&'static str, String)>,
-    /// Number of sentences beyond [`SENTENCES_MAX`].
+    /// Number of sentences that `sentences` had no room for.
     omitted: usize,
 }
 
@@ -117,7 +117,8 @@ impl Group {
             return;
         }
 
-        if self.sentences.len() < SENTENCES_MAX {
+        // One more is kept, because a count of one would take as much room as its sentence.
+        if self.sentences.len() <= SENTENCES_MAX {
             self.sentences.push(sentence);
         } else {
             self.omitted += 1;
@@ -126,7 +127,8 @@ impl Group {
 
     fn into_consequences(mut self, effect: Effect) -> impl Iterator<Item = v1::Consequence> {
         if self.omitted > 0 {
-            self.sentences.push((None, texts::would_do_more(&self.omitted)));
+            self.sentences.truncate(SENTENCES_MAX);
+            self.sentences.push((None, texts::would_do_more(&(self.omitted + 1))));
         }
         if !self.hidden.is_empty() {
             self.sentences.push((None, hidden(effect, self.hidden.len())));

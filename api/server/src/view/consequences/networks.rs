@@ -32,7 +32,8 @@ use crate::{routes::resource::port::rule_shown, texts};
 const ANY_HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
 
 pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     for row in specs::<Router>(before, after) {
         if let Some(old) = row.old.filter(|old| !old.options.is_disabled) {
             report_router(out, old, row.new.filter(|new| !new.options.is_disabled));
@@ -40,7 +41,8 @@ pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
     }
 
     for row in specs::<FloatingIp>(before, after) {
-        let (old, new) = (entrances(before, row.old), entrances(after, row.new));
+        let old = entrances(before, row.old);
+        let new = entrances(after, row.new);
         for (id, address) in old.difference(&new) {
             let vm = out.object(Subject::Vm(*id));
             out.add(Effect::Interrupts, &vm, texts::would_lose_address(&vm, address));
@@ -92,7 +94,8 @@ pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
 }
 
 fn report_router(out: &mut Report<'_>, old: &Router, new: Option<&Router>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     let remaining = new.map(|new| after.connected_subnets(new)).unwrap_or_default();
     let loses_way_out = old.has_way_out && new.is_some_and(|new| !new.has_way_out);
 
@@ -186,7 +189,8 @@ fn admitted(id: ResourceId, group: &SecurityGroup) -> BTreeSet<Rule> {
 }
 
 fn report_admitted(out: &mut Report<'_>, subject: Subject, old: &BTreeSet<Rule>, new: &BTreeSet<Rule>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     let member = out.object(subject);
     for rule in new.difference(old).map(|rule| rule_shown(after, rule)) {
         let text = texts::would_admit(&member, &rule.allow, &rule.from.unwrap_or_default());
@@ -214,7 +218,8 @@ fn report_port(out: &mut Report<'_>, id: ResourceId, old: &Port, new: &Port) {
         (false, true) => out.add(Effect::LeavesOpen, &port, texts::would_lose_firewall(&port)),
         (true, false) => out.add(Effect::Interrupts, &port, texts::would_gain_firewall(&port)),
         (false, false) if old.groups != new.groups => {
-            let (old, new) = (rules(out.before, old), rules(out.after, new));
+            let old = rules(out.before, old);
+            let new = rules(out.after, new);
             report_admitted(out, Subject::Vm(vm), &old, &new);
         }
         (false, false) | (true, true) => {}
@@ -237,7 +242,8 @@ fn report_front(out: &mut Report<'_>, id: ResourceId, old: &LoadBalancer, new: &
 
 /// Reports the members that the load balancers of these projects lose. A changed label or a stop is enough for that.
 fn report_balancers(out: &mut Report<'_>, projects: &BTreeSet<ProjectId>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     let serving = |state: &State, key: ResourceKey| -> Option<BTreeSet<VmId>> {
         let resource = state.resources.get(&key)?;
         let members = state.balanced_vms(resource, LoadBalancer::of(&resource.spec)?);

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use scp_api_core::authorize::Action;
-use scp_model::{NodeId, Subject, health::impact::Departure, texts as terms};
+use scp_model::{NodeId, Subject, Unit, health::impact::Departure, node::Node, texts as terms};
+use scp_state::State;
 
 use super::{Effect, Object, Report, tables::rows};
 use crate::{texts, v1::ServiceEffect, view::impact};
 
 pub(super) fn report(out: &mut Report<'_>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     for row in rows(&before.nodes, &after.nodes) {
         match (row.old, row.new) {
             (Some(_), None) => report_departure(out, *row.key, Departure::Removal),
@@ -40,9 +42,13 @@ pub(super) fn report(out: &mut Report<'_>) {
 /// Reports the services that stop or pause when a server leaves, as the preview of a drain does.
 pub(super) fn report_departure(out: &mut Report<'_>, node: NodeId, departure: Departure) {
     let predicted = out.call.cluster().impact(out.before, node, departure);
+    let server = out.object(Subject::Node(node));
     if predicted.loses_quorum {
-        out.add_general(Effect::Interrupts, texts::would_lose_quorum(&out.object(Subject::Node(node))));
+        out.add_general(Effect::Interrupts, texts::would_lose_quorum(&server));
     }
+
+    // A drain itself stops nothing: what cannot move keeps running on the server.
+    let stays_on = departure == Departure::Drain && out.before.nodes.get(&node).is_some_and(Node::is_up);
 
     let subjects: BTreeMap<String, Subject> =
         predicted.effects.keys().map(|service| (service.id(), *service)).collect();
@@ -50,9 +56,16 @@ pub(super) fn report_departure(out: &mut Report<'_>, node: NodeId, departure: De
         let Some(subject) = subjects.get(&affected.service.id) else { continue };
         let service = out.object(*subject);
         let text = match affected.effect {
+            ServiceEffect::Stops if stays_on => texts::would_stop_once_off(&service, &server),
             ServiceEffect::Stops => texts::would_stop(&service),
             ServiceEffect::Pauses => texts::would_pause(&service),
         };
         out.add(Effect::Interrupts, &service, text.colon(&affected.why));
     }
+}
+
+/// Number of servers that are up, and have or accept a volume's replica or a database's member.
+pub(super) fn servers_for(state: &State, unit: Unit) -> usize {
+    let is_open = |node: &&Node| node.schedulable || state.units_on(node.id).any(|held| held == unit);
+    state.nodes_up().filter(is_open).count()
 }

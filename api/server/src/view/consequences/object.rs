@@ -154,6 +154,16 @@ fn title(state: &State, subject: Subject, name: &str) -> Text {
             }
             Some(_) | None => terms::named_image(&name),
         },
-        other => scp_state::titled(other.kind(), &name),
+        other => titled(other, &name),
+    }
+}
+
+/// The state's own titles are frozen, and write abbreviations in lower case.
+pub(super) fn titled(subject: Subject, name: &dyn fmt::Display) -> Text {
+    match subject {
+        Subject::ApiToken(_) => texts::titled_api_token(name),
+        Subject::Resource(ResourceKey { kind: Kind::FloatingIp, .. }) => texts::titled_floating_ip(name),
+        Subject::Resource(ResourceKey { kind: Kind::IscsiExport, .. }) => texts::titled_iscsi_export(name),
+        other => scp_state::titled(other.kind(), name),
     }
 }

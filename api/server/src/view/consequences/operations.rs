@@ -15,10 +15,14 @@ use scp_operations::{restore, workflow};
 use scp_workflow::{Request, push::AppPush};
 
 use super::{Effect, Object, Report, access, apps, databases, nodes, tables::rows};
-use crate::{routes::resource::app::change_access, texts, v1};
+use crate::{
+    routes::resource::app::{change_access, deploy::with_final_names},
+    texts, v1,
+};
 
 pub(super) fn report(out: &mut Report<'_>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     for row in rows(&before.operations.running, &after.operations.running) {
         match (row.old, row.new) {
             (None, Some(new)) => match &new.work {
@@ -86,7 +90,15 @@ fn report_start(out: &mut Report<'_>, work: &Workflow) {
                 report_reverted_upgrade(out, work);
             }
         }
-        OperationKind::DumpImport => out.add(Effect::Replaces, &object, texts::would_import_dump(&object)),
+        OperationKind::DumpImport => {
+            let text = match workflow::open(out.call.cluster(), work.project, &work.parameters) {
+                Ok(Request::DumpImport(import)) if import.dump.replace_data => {
+                    texts::would_drop_tables(&object)
+                }
+                Ok(_) | Err(_) => texts::would_import_dump(&object),
+            };
+            out.add(Effect::Replaces, &object, text);
+        }
 
         OperationKind::ProjectImport => out.add_general(Effect::Creates, texts::would_import_project(name)),
         OperationKind::VmImport | OperationKind::OpenStackServers => {
@@ -153,7 +165,7 @@ fn report_copy(out: &mut Report<'_>, work: &Workflow) {
 fn report_push(out: &mut Report<'_>, work: &Workflow, project: ProjectId) {
     let before = out.before;
     let push = match workflow::open(out.call.cluster(), work.project, &work.parameters) {
-        Ok(Request::Push(push)) => Some(push),
+        Ok(Request::Push(push)) => Some(with_final_names(before, project, push)),
         Ok(_) | Err(_) => None,
     };
 
@@ -170,11 +182,7 @@ fn report_push(out: &mut Report<'_>, work: &Workflow, project: ProjectId) {
     }
 
     let Some(push) = push else { return };
-    for database in &push.databases {
-        if before.find_resource(Kind::Database, Some(project), &database.name).is_none() {
-            out.add_general(Effect::Creates, texts::would_create(&terms::named_database(&database.name)));
-        }
-    }
+    report_pushed_data(out, &push, project);
 
     let bound = push.change.bind.iter().map(|binding| &binding.database);
     let databases = push.databases.iter().map(|database| &database.name).chain(bound);
@@ -193,6 +201,36 @@ fn report_push(out: &mut Report<'_>, work: &Workflow, project: ProjectId) {
         if !spec.is_some_and(|spec| spec.template.uses(found.key())) {
             let data = out.object(Subject::Resource(found.key()));
             out.add(Effect::LeavesOpen, &data, texts::would_connect(&title, &data));
+        }
+    }
+}
+
+/// Reports the databases and shares that a push creates, and the dumps that it imports.
+fn report_pushed_data(out: &mut Report<'_>, push: &AppPush, project: ProjectId) {
+    let before = out.before;
+    for wanted in &push.databases {
+        let Some(found) = before.find_resource(Kind::Database, Some(project), &wanted.name) else {
+            let title = terms::named_database(&wanted.name);
+            out.add_general(Effect::Creates, texts::would_create(&title));
+            if wanted.dump.is_some() {
+                out.add_general(Effect::Creates, texts::would_seed(&title));
+            }
+            continue;
+        };
+
+        let database = out.resource(Kind::Database, found.id);
+        match &wanted.dump {
+            Some(dump) if dump.replace_data => {
+                out.add(Effect::Replaces, &database, texts::would_drop_tables(&database));
+            }
+            Some(_) => out.add(Effect::Changes, &database, texts::would_seed(&database)),
+            None => {}
+        }
+    }
+
+    for share in &push.shares {
+        if before.find_resource(Kind::Volume, Some(project), share).is_none() {
+            out.add_general(Effect::Creates, texts::would_create(&terms::named_share(share)));
         }
     }
 }

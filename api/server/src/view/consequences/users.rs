@@ -16,7 +16,8 @@ use super::{Effect, Object, Report, tables::rows};
 use crate::texts;
 
 pub(super) fn report(out: &mut Report<'_>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     for row in rows(&before.tenancy.users, &after.tenancy.users) {
         let user = out.object(Subject::User(*row.key));
         let is_caller = out.call.identity.user() == Some(*row.key);
@@ -135,7 +136,8 @@ fn report_roles(out: &mut Report<'_>, person: &Person, old: Option<&User>, new: 
 
 /// Reports the users who can do nothing until they enrol a second factor.
 fn report_second_factors(out: &mut Report<'_>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     let must_enrol =
         |state: &State, user: &User| user.enabled && user.totp.is_none() && state.requires_totp_of(user);
 

@@ -13,11 +13,12 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{Effect, Object, Report, lifecycle::Existence, tables::rows};
+use super::{Effect, Object, Report, lifecycle::Existence, object::titled, tables::rows};
 use crate::texts;
 
 pub(super) fn report(out: &mut Report<'_>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     for row in rows(&before.compute.vms, &after.compute.vms) {
         let Some(old) = row.old else {
             report_return(out, *row.key);
@@ -86,7 +87,8 @@ fn report_hardware(out: &mut Report<'_>, vm: &Object, old: Hardware, new: Hardwa
 
 /// Reports how the guests of deleted VMs end. In `requested`, their deletion has not finished yet.
 pub(super) fn report_shutdowns(out: &mut Report<'_>, requested: &State) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     for row in rows(&before.compute.vms, &requested.compute.vms) {
         let Some((old, new)) = row.both() else { continue };
         if old.spec.power == Power::Stopped || !new.is_deleting() {
@@ -108,20 +110,21 @@ pub(super) fn report_shutdowns(out: &mut Report<'_>, requested: &State) {
 
 /// Reports the disks, ports and floating IPs that a VM from the trash does not get back.
 fn report_return(out: &mut Report<'_>, id: VmId) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     let Some(deleted) = before.trashed(Subject::Vm(id)).and_then(|entry| entry.deleted_vm()) else { return };
     let mut missing = Vec::new();
 
     for disk in &deleted.disks {
         if after.spec_of::<Volume>(disk.id).is_none_or(|volume| volume.vm != Some(id)) {
             let key = ResourceKey { kind: Kind::Volume, id: disk.id };
-            missing.push(scp_state::titled(Subject::Resource(key).kind(), &disk.name));
+            missing.push(titled(Subject::Resource(key), &disk.name));
         }
     }
     for part in &deleted.parts {
         let key = ResourceKey { kind: part.spec.kind(), id: part.id };
         if !after.resources.contains_key(&key) {
-            missing.push(scp_state::titled(Subject::Resource(key).kind(), &part.name));
+            missing.push(titled(Subject::Resource(key), &part.name));
         }
     }
 

@@ -1,17 +1,23 @@
 //! Volumes and shares: contents that are replaced, disks that grow, and disks that leave their VM.
 
-use scp_model::{Kind, ResourceId, Subject, volume::Volume};
+use scp_model::{
+    Kind, ResourceId, Subject, Unit,
+    volume::{Contents, Volume},
+};
 use scp_workflow::text::mib;
 
 use super::{
     Effect, Report,
-    tables::{rows, specs},
+    nodes::servers_for,
+    tables::{SpecRow, rows, specs},
 };
 use crate::{texts, v1};
 
 pub(super) fn report(out: &mut Report<'_>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     for row in specs::<Volume>(before, after) {
+        report_missing_servers(out, &row);
         let Some((old, new)) = row.old.zip(row.new) else { continue };
         let volume = out.resource(Kind::Volume, row.id);
 
@@ -65,9 +71,30 @@ pub(super) fn report(out: &mut Report<'_>) {
     }
 }
 
+/// Reports a volume that newly needs more servers than can take its replicas.
+fn report_missing_servers(out: &mut Report<'_>, row: &SpecRow<'_, Volume>) {
+    let Some(new) = row.new else { return };
+    let servers = servers_for(out.after, Unit::Replica(row.id));
+
+    if servers < usize::from(new.replicas) && row.old.is_none_or(|old| old.replicas < new.replicas) {
+        let volume = out.resource(Kind::Volume, row.id);
+        let effect = if row.old.is_some() { Effect::Changes } else { Effect::Creates };
+        out.add(effect, &volume, texts::would_lack_replicas(&volume, &servers, &new.replicas));
+    }
+}
+
 fn report_replacement(out: &mut Report<'_>, id: ResourceId) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
     let volume = out.resource(Kind::Volume, id);
+    let is_unused = before.storage.volumes.get(&id).is_some_and(|status| {
+        status.contents == Contents::Untouched && status.fill.is_none() && status.reverting.is_none()
+    });
+    if is_unused {
+        out.add(Effect::Changes, &volume, texts::would_replace_unused(&volume));
+        return;
+    }
+
     let kept = after.former_contents(id).find(|image| !before.compute.images.contains_key(&image.id));
 
     let text = match kept.and_then(|image| image.expires_at()) {

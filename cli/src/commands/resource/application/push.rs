@@ -379,6 +379,7 @@ fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &A
 /// Submits the push with its package. Returns the application with `next_release` set to the new release, although that may be
 /// live or have failed by now.
 pub async fn submit(push: AppPush, package: &Path, app: &App) -> Result<Application> {
+    confirm_dropped_tables(&push, app).await?;
     match submit_once(push.clone(), package, app).await {
         Err(refusal) if asks_for_take_over(&refusal) && terminal::is_there() => {
             let question = format!("{}. Should {} take over that data?", refusal.what, push.name);
@@ -387,6 +388,28 @@ pub async fn submit(push: AppPush, package: &Path, app: &App) -> Result<Applicat
         }
         outcome => outcome,
     }
+}
+
+/// At a terminal, shows the consequences of a push whose dump replaces a database's tables, and asks.
+async fn confirm_dropped_tables(push: &AppPush, app: &App) -> Result<()> {
+    let mut dumps = push.databases.iter().filter_map(|database| database.dump.as_ref());
+    if !dumps.any(|dump| dump.replace_data) || !terminal::is_there() {
+        return Ok(());
+    }
+
+    let mut request = scp_workflow::Request::Push(push.clone());
+    for file in request.files() {
+        file.clear();
+    }
+
+    // A refusal is only a warning, because the push may still run on this machine, or after a further question.
+    let start = async |client: &Client| client.start_operation(&request, app.global.timeout).await;
+    if let Err(refusal) = app.show_dry_run(start).await {
+        app.out.talk(format!("warning: {}", refusal.what));
+    }
+
+    let question = format!("Replace the data of {} with the dump?", push.name);
+    terminal::confirm(&question, false).map_err(|_| CliError::usage(format!("{question} Not confirmed")))
 }
 
 async fn submit_once(push: AppPush, package: &Path, app: &App) -> Result<Application> {

@@ -17,7 +17,7 @@ use scp_formats::{
 use scp_model::{
     ImageId, Kind, Name, ProjectId, Subject,
     app::{App, INSTANCES_MAX},
-    database::Database,
+    database::{Database, Engine},
     image::Visibility,
     volume::Volume,
 };
@@ -203,6 +203,30 @@ fn databases_to_bind(
         None => {}
     }
     Ok(databases)
+}
+
+/// The push with the names that its steps will use. A deployment's preview leaves empty the names that the server chooses.
+pub(crate) fn with_final_names(state: &State, project: ProjectId, mut push: AppPush) -> AppPush {
+    let name = push.name.clone();
+    let existing = find::<App>(state, project, &name);
+    let program = push.change.program.clone().unwrap_or_default();
+    let owner = Owner::new(&name, existing.as_ref(), None, &program);
+
+    for (at, database) in push.databases.iter_mut().enumerate() {
+        if database.name.is_empty() {
+            let bound = owner.only_database().and_then(|only| only.name);
+            database.name = match database.engine.as_deref().and_then(Engine::from_word) {
+                Some(engine) => owner.database_name(engine, at == 0),
+                None => bound.map(|name| name.to_string()).unwrap_or_default(),
+            };
+        }
+    }
+    push.databases.retain(|database| !database.name.is_empty());
+    if push.shares.remove("") {
+        push.shares.insert(owner.own_share());
+    }
+
+    check_claims(state, project, &push).map_or(push, |claimed| claimed.push)
 }
 
 /// Finds out before a push starts whether it needs a decision of its user.

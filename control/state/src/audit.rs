@@ -255,6 +255,7 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::ReportVault(it) => restored_from_vault(&it.report).map_or(Subject::City, Subject::Resource),
         Command::SetTwoPersonRule(it) => it.project.map_or(Subject::City, Subject::Project),
         Command::RequestApproval(it) => it.need.project.map_or(Subject::City, Subject::Project),
+        Command::NoteApprovalMail(note) => Subject::User(note.approver),
         Command::DecideApproval(it) => it.project.map_or(Subject::City, Subject::Project),
         Command::OpenEmergencyAccess(OpenEmergencyAccess { project, .. })
         | Command::EraseProject(EraseProject { id: project, .. }) => Subject::Project(*project),

@@ -1,6 +1,6 @@
 //! Where notices go: to the stored alerts, and to the approvers for whom a request waits.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use scp_client::v1::Status;
 use scp_model::{ProjectId, ResourceId, Timestamp, UserId, health::alert::Alert};
@@ -20,22 +20,22 @@ pub struct Address {
 pub enum Audience {
     City,
     Project(ProjectId),
-    /// An approver gets only the warnings with these ids, and not their ends.
-    Approver(BTreeSet<String>),
+    /// An approver gets only the warnings with these ids, and not their ends. Each id has its request's number.
+    Approver(UserId, BTreeMap<String, u64>),
 }
 
 impl Address {
     pub fn project(&self) -> Option<ProjectId> {
         match self.audience {
             Audience::Project(project) => Some(project),
-            Audience::City | Audience::Approver(_) => None,
+            Audience::City | Audience::Approver(..) => None,
         }
     }
 
     pub fn situation<'a>(&self, status: &'a Status) -> Situation<'a> {
         let mut situation = desk::situation(status, self.project());
-        if let Audience::Approver(awaited) = &self.audience {
-            situation.warnings.retain(|warning| awaited.contains(&warning.id));
+        if let Audience::Approver(_, awaited) = &self.audience {
+            situation.warnings.retain(|warning| awaited.contains_key(&warning.id));
         }
         situation
     }
@@ -51,7 +51,7 @@ pub fn all(state: &State, now: Timestamp) -> Vec<Address> {
         })
         .collect();
 
-    let mut awaited: BTreeMap<UserId, BTreeSet<String>> = BTreeMap::new();
+    let mut awaited: BTreeMap<UserId, BTreeMap<String, u64>> = BTreeMap::new();
     for (number, approval) in &state.tenancy.approvals {
         for id in state.awaited_approvers(approval, now) {
             let Some(address) = mail_address(state, id) else { continue };
@@ -59,15 +59,15 @@ pub fn all(state: &State, now: Timestamp) -> Vec<Address> {
                 stored.alert.address == address
                     && (stored.project().is_none() || stored.project() == approval.need.project)
             });
-            if !gets_it_as_alert {
-                awaited.entry(id).or_default().insert(format!("approval_waiting:{number}"));
+            if !gets_it_as_alert && !approval.mailed.contains(&id) {
+                awaited.entry(id).or_default().insert(format!("approval_waiting:{number}"), *number);
             }
         }
     }
 
     addresses.extend(awaited.into_iter().filter_map(|(user, warnings)| {
         let alert = Alert::new(mail_address(state, user)?);
-        Some(Address { id: id_of_approver(state, user), alert, audience: Audience::Approver(warnings) })
+        Some(Address { id: id_of_approver(state, user), alert, audience: Audience::Approver(user, warnings) })
     }));
     addresses
 }
@@ -86,6 +86,8 @@ fn mail_address(state: &State, user: UserId) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use scp_model::{
         Name, Subject,
         compliance::approval::{Approval, ApprovalNeed, Guarded},
@@ -140,15 +142,19 @@ mod tests {
             valid_from: None,
             expires_at: Timestamp(10),
             is_emergency: false,
+            mailed: BTreeSet::new(),
         };
         state.tenancy.approvals.insert(7, request);
 
         let addresses = all(&state, Timestamp(1));
-        let [Address { alert, audience: Audience::Approver(warnings), .. }] = &addresses[..] else {
+        let [Address { alert, audience: Audience::Approver(_, warnings), .. }] = &addresses[..] else {
             panic!("one approver is awaited and has an address");
         };
         assert_eq!(alert.address, "mailto:eva@town.example");
-        assert_eq!(*warnings, BTreeSet::from(["approval_waiting:7".to_owned()]));
+        assert_eq!(*warnings, BTreeMap::from([("approval_waiting:7".to_owned(), 7)]));
         assert!(all(&state, Timestamp(10)).is_empty(), "the request has expired");
+
+        state.tenancy.approvals.get_mut(&7).expect("it is open").mailed.insert(UserId::from_u128(4));
+        assert!(all(&state, Timestamp(1)).is_empty(), "a new leader knows that the mail was sent");
     }
 }

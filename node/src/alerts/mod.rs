@@ -13,7 +13,7 @@
 //!
 //! # Caveats
 //! A notice arrives twice if its sender dies between sending and recording it, or before quorum returns. During a network
-//! partition, each side reports that it is isolated. The mail to an approver is recorded only locally, so a new leader repeats it.
+//! partition, each side reports that it is isolated. Until an upgrade is finished, the mail to an approver is recorded only locally.
 
 mod address;
 mod desk;
@@ -36,7 +36,7 @@ use scp_codec as codec;
 use scp_model::{
     Actor, Command, Level, NodeId, ResourceId,
     backoff::Backoff,
-    command::ChangeResource,
+    command::{ChangeResource, NoteApprovalMail},
     health::alert::{Alert, Told},
     resource::Spec,
 };
@@ -164,6 +164,9 @@ impl Alerts {
         let is_current = self.contacts.own().current_ms_ago.is_some_and(|ms| ms <= CURRENT_MS_MAX);
         if is_current {
             self.record_in_state(&state, memory).await;
+            if state.level >= Level::FIFTH {
+                self.record_approval_mails(&addresses, memory).await;
+            }
         }
         // The leader sends the alerts, so a follower can skip collecting the status of all nodes. And while the city shuts
         // down, its services stop on purpose.
@@ -201,9 +204,9 @@ impl Alerts {
     fn due(&self, memory: &mut Memory, state: &State, status: &Status, address: &Address) -> Vec<Batch> {
         let may_send = desk::is_speaker(status) && !memory.is_paused(address.id);
         let mut told = memory.told(address.id, &address.alert);
-        if let Audience::Approver(awaited) = &address.audience {
+        if let Audience::Approver(_, awaited) = &address.audience {
             // A warning without a record has no end to send.
-            told.retain(|id, _| awaited.contains(id));
+            told.retain(|id, _| awaited.contains_key(id));
         }
 
         let situation = address.situation(status);
@@ -260,6 +263,20 @@ impl Alerts {
 
         if memory.sent.len() != before {
             self.record_locally(&memory.sent);
+        }
+    }
+
+    /// Records the mails to approvers in their requests.
+    async fn record_approval_mails(&self, addresses: &[Address], memory: &Memory) {
+        for address in addresses {
+            let Audience::Approver(approver, awaited) = &address.audience else { continue };
+            let told = memory.told(address.id, &address.alert);
+            let numbers: Vec<u64> = told.keys().filter_map(|id| awaited.get(id).copied()).collect();
+            for number in numbers {
+                let command = Command::NoteApprovalMail(NoteApprovalMail { number, approver: *approver });
+                let answer = self.proposer.command(Actor::Leader(self.proposer.me()), command).await;
+                tracing::debug!(?answer, "noted the mail about request {number}");
+            }
         }
     }
 

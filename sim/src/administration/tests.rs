@@ -35,7 +35,7 @@ played! {
     // The simulation in `scp-keys` covers these commands, with the real cryptography.
     keys: SetRecoveryKey DealSecret AddProjectKey;
     // Not simulated. The state's golden tests cover these commands, as does the CLI test table `erasure` on real servers.
-    oversight: SetTwoPersonRule RequestApproval DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure;
+    oversight: SetTwoPersonRule RequestApproval DecideApproval NoteApprovalMail OpenEmergencyAccess EraseProject ConfirmFolderErasure;
     // Not simulated. A golden test of the state covers these commands, as does the theft demo on real servers.
     theft: SealSecrets ReplaceAuthority;
     // Not simulated. A golden test of the state covers this command, as does the CLI test table `directories` on real servers.

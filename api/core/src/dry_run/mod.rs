@@ -181,6 +181,7 @@ impl Rehearsal {
             valid_from: Some(before.time),
             expires_at: now.plus_ms(ASSUMED_APPROVAL_MS),
             is_emergency: false,
+            mailed: Default::default(),
         };
         self.cluster.edit(|state| {
             state.clone_from(before);

@@ -32,6 +32,13 @@ pub struct DecideApproval {
     pub agrees: bool,
 }
 
+/// Records that an approver was mailed about a request, so that a new leader does not repeat the mail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NoteApprovalMail {
+    pub number: u64,
+    pub approver: UserId,
+}
+
 /// Gives an administrator access to a project without approval, for a limited time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenEmergencyAccess {

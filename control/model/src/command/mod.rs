@@ -200,6 +200,7 @@ commands! {
         ReportTarget(Box<ReportTarget>) = 246,
         NoteLogins(Box<NoteLogins>) = 247,
         ResumeApiToken(ResumeApiToken) = 249,
+        NoteApprovalMail(NoteApprovalMail) = 250,
     }
 }
 

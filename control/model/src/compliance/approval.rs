@@ -94,6 +94,9 @@ pub struct Approval {
     pub valid_from: Option<Timestamp>,
     pub expires_at: Timestamp,
     pub is_emergency: bool,
+    /// The approvers who were mailed about the request.
+    #[serde(default, with = "Since::<5>")]
+    pub mailed: BTreeSet<UserId>,
 }
 
 impl Approval {

@@ -281,7 +281,7 @@ fn effect(command: &Command) -> &dyn Effect {
 
     arms! {
         inline:
-        SetTwoPersonRule DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure
+        SetTwoPersonRule DecideApproval NoteApprovalMail OpenEmergencyAccess EraseProject ConfirmFolderErasure
         SetRecoveryKey AddProjectKey
         ConfirmErasure SetController SetTunnelEncryption ChangeSettings HoldEvacuation
         ChangeImage RetireImage MigrateVm

@@ -95,6 +95,7 @@ fn speaker(command: &Command) -> Speaker {
         Command::SetTwoPersonRule(_)
         | Command::RequestApproval(_)
         | Command::DecideApproval(_)
+        | Command::NoteApprovalMail(_)
         | Command::OpenEmergencyAccess(_)
         | Command::EraseProject(_) => Speaker::Owner,
         Command::RecordAttempt(_) | Command::CountersignAudit(_) => Speaker::Owner,

@@ -289,6 +289,7 @@ fn settings(state: &State, command: &Command) -> Option<AuditSettings> {
         | Command::ConfirmErasure(_)
         | Command::RequestApproval(_)
         | Command::DecideApproval(_)
+        | Command::NoteApprovalMail(_)
         | Command::OpenEmergencyAccess(_)
         | Command::EraseProject(_)
         | Command::ConfirmFolderErasure(_)

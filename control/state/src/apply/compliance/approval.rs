@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Actor, Command, EventKind, Level, ProjectId, Proposal, Rejection, Subject, Timestamp, UserId,
-    command::{DecideApproval, OpenEmergencyAccess, RequestApproval, SetTwoPersonRule},
+    command::{DecideApproval, NoteApprovalMail, OpenEmergencyAccess, RequestApproval, SetTwoPersonRule},
     compliance::approval::{
         ACCESS_MS, AGREEMENTS, APPROVERS_MAX, Approval, ApprovalEvent, Guarded, NOTICE_MS, REASON_BYTES_MAX,
         REQUEST_MS, SINGLE_USE_MS,
@@ -203,10 +203,22 @@ impl Effect for RequestApproval {
             valid_from,
             expires_at: valid_from.map_or(now.plus_ms(REQUEST_MS), |from| from.plus_ms(REQUEST_MS)),
             is_emergency: false,
+            mailed: BTreeSet::new(),
         })?;
 
         let number = change.index;
         change.approval_event(need.project, requested(number));
+        Ok(())
+    }
+}
+
+impl Effect for NoteApprovalMail {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let Self { number, approver } = *self;
+        let Some(approval) = change.state.tenancy.approvals.get_mut(&number) else {
+            return Err(invalid("number", format!("no open request has the number {number}")));
+        };
+        approval.mailed.insert(approver);
         Ok(())
     }
 }
@@ -298,6 +310,7 @@ impl Effect for OpenEmergencyAccess {
             valid_from: Some(now),
             expires_at: until,
             is_emergency: true,
+            mailed: BTreeSet::new(),
         })?;
 
         let number = change.index;

@@ -30,6 +30,12 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
             let (number, project) = newest.map_or((0, None), |(number, it)| (*number, it.need.project));
             Command::DecideApproval(DecideApproval { number, project, agrees: line.verb == "approve" })
         }
+        // Records that a user was mailed about the newest request.
+        "mail-approver" => {
+            let number = world.state.tenancy.approvals.get_max().map_or(0, |(number, _)| *number);
+            let approver = UserId::from_u128(world.number("user", line.subject(0)));
+            Command::NoteApprovalMail(NoteApprovalMail { number, approver })
+        }
         "emergency" => Command::OpenEmergencyAccess(OpenEmergencyAccess {
             project: project(world, line.subject(0)),
             reason,

@@ -52,7 +52,7 @@ names! { command_name, COMMANDS, Command:
     ConfirmErasure SetController SetTunnelEncryption ChangeSettings HoldEvacuation
     RecordAttempt CountersignAudit
     ChangeVault ReportVault ChangeTarget ReportTarget
-    SetTwoPersonRule RequestApproval DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure
+    SetTwoPersonRule RequestApproval DecideApproval NoteApprovalMail OpenEmergencyAccess EraseProject ConfirmFolderErasure
     RegisterImage FillImage ChangeImage RetireImage ChangeDirectory ChangeLogins
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant
     CreateArchive DeleteArchive StepApp RunTask CancelTask NoteLogins ServeShare MoveRouterAddress EndSession SetTotp

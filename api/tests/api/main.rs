@@ -10,6 +10,7 @@ mod assets;
 mod audit;
 mod audit_changes;
 mod audit_details;
+mod audit_words;
 mod backup_targets;
 mod backups;
 mod bad_input;

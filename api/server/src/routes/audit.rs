@@ -146,6 +146,11 @@ async fn search_entries(
         Reader { state: &call.state, identity: &call.identity, queried: &ids, paths: ProjectPaths::of(call) };
     let mut items = view::audit::entries(&reader, &found.entries, |rejection| call.concealed(rejection));
     name_deleted_projects(&mut items, &projects);
+    if purpose == Purpose::List && !query.nodes {
+        let steps = view::audit_snapshots::steps(&found.entries);
+        items.retain(|item| !steps.contains(&item.index));
+    }
+
     Ok(v1::AuditList {
         controller: call.state.residency.controller.clone(),
         city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },

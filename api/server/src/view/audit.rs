@@ -20,6 +20,7 @@ use scp_state::State;
 use super::{
     audit_changes::changes,
     audit_diff::{Reader, changes_in, concerned_projects},
+    audit_snapshots::reverted_to,
     warnings::Warnings,
 };
 use crate::{
@@ -97,6 +98,8 @@ fn audit_entry(reader: &Reader<'_>, entry: &AuditEntry) -> v1::AuditEntry {
         changes_in(reader, entry, &projects)
     };
 
+    let action = if reverted_to(entry).is_some() { "revert" } else { verb(command) };
+
     v1::AuditEntry {
         index: *index,
         time: proposal.time.into(),
@@ -112,8 +115,8 @@ fn audit_entry(reader: &Reader<'_>, entry: &AuditEntry) -> v1::AuditEntry {
             }
             Command::RecordAttempt(attempt) => attempted(attempt),
             _ => match lines.join(", ") {
-                changes if changes.is_empty() => format!("{} {on}", verb(command)),
-                changes => format!("{} {on}: {changes}", verb(command)),
+                changes if changes.is_empty() => format!("{action} {on}"),
+                changes => format!("{action} {on}: {changes}"),
             },
         },
         subject: v1::Subject { kind: subject.kind().to_owned(), id: subject.id() },
@@ -310,6 +313,7 @@ fn verb(command: &Command) -> &'static str {
                 "close in"
             }
         }
+        Command::NoteApprovalMail(_) => "mail a request for approval to",
         Command::OpenEmergencyAccess(_) => "open emergency access to",
         Command::EraseProject(_) => "erase",
         Command::ConfirmFolderErasure(_) => "confirm erasure of the backups of",

@@ -4,21 +4,26 @@ use std::collections::BTreeSet;
 
 use scp_backend::audit::AuditEntry;
 use scp_model::{
-    Command, ProjectId,
+    Command, ImageId, Kind, Name, ProjectId, ResourceId, ResourceKey, Subject, VmId,
     app::settings::AppSettings,
     command::{Amend, CreateApiToken, ImageChange, UpdateUser},
+    image::Visibility,
     resource::{Spec, annotation::AnnotationChange, label::Labels},
+    site::Route,
     tenancy::{CityRole, ProjectRole},
 };
 use scp_state::{
     State,
     audit::{AuditDiff, AuditPrevious, DIGEST_PREFIX},
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::audit_diff::{self, Reader, unamended};
-use crate::v1;
+use super::{
+    audit_diff::{self, Reader, unamended},
+    audit_snapshots::reverted_to,
+};
+use crate::{audit_visibility::may_read_project, v1};
 
 /// Maximum number of changes listed for one entry. Further ones are only counted.
 const CHANGES_MAX: usize = 20;
@@ -37,6 +42,13 @@ pub(super) fn changes(reader: &Reader<'_>, entry: &AuditEntry) -> Vec<String> {
     let recorded =
         values.and_then(|(old, new)| audit_diff::changes(reader, command, &old.settings, &new.settings));
     let mut all = recorded.unwrap_or_else(|| requested(reader, command, entry.note.previous.as_ref()));
+    if let Some(image) = reverted_to(entry) {
+        all.retain(|line| !line.starts_with("image = ") && !line.starts_with("reverts = "));
+        all.insert(0, format!("to \"{image}\""));
+    }
+    for line in &mut all {
+        *line = with_names(reader, line);
+    }
 
     if let Command::Amend(amend) = &entry.proposal.command {
         all.extend(labels(amend, values.map(|(old, _)| &old.labels)));
@@ -46,6 +58,28 @@ pub(super) fn changes(reader: &Reader<'_>, entry: &AuditEntry) -> Vec<String> {
         }
     }
     shortened(all)
+}
+
+/// Replaces each quoted id with its object's present name. The id stays if the object is gone or hidden from the reader.
+fn with_names(reader: &Reader<'_>, line: &str) -> String {
+    let parts = line.split('"').map(|part| visible_name(reader, part).map_or(part, |name| name.as_str()));
+    parts.collect::<Vec<_>>().join("\"")
+}
+
+fn visible_name<'a>(reader: &Reader<'a>, text: &str) -> Option<&'a Name> {
+    let state = reader.state;
+    let id: ResourceId = text.parse().ok()?;
+    let image = state.compute.images.get(&ImageId(id.0));
+    if let Some(image) = image.filter(|image| image.visibility == Visibility::Public) {
+        return Some(&image.name);
+    }
+
+    let resources = Kind::ALL.into_iter().map(|kind| Subject::Resource(ResourceKey { kind, id }));
+    let mut subjects = resources.chain([Subject::Vm(VmId(id.0)), Subject::Image(ImageId(id.0))]);
+    let subject = subjects.find(|subject| {
+        state.project_of(*subject).is_some_and(|project| may_read_project(reader.identity, project))
+    })?;
+    state.name_of(subject)
 }
 
 /// Describes a command whose entry has no diff: an action, a rejected command, or one from below level 5.
@@ -106,8 +140,8 @@ fn requested(reader: &Reader<'_>, command: &Command, previous: Option<&AuditPrev
             vec![format!("{} {}", if change.is_allowed { "allow" } else { "disallow" }, change.extension)]
         }
         (Command::ChangeEgress(change), _) => {
-            let allowed = change.allow.iter().map(|allowance| format!("allow {}", json(allowance)));
-            let revoked = change.revoke.iter().map(|allowance| format!("revoke {}", json(allowance)));
+            let allowed = change.allow.iter().map(|allowance| format!("allow {}", plain(&json(allowance))));
+            let revoked = change.revoke.iter().map(|allowance| format!("revoke {}", plain(&json(allowance))));
             allowed.chain(revoked).collect()
         }
         (Command::ChangeVm(change), _) => {
@@ -126,6 +160,8 @@ fn requested(reader: &Reader<'_>, command: &Command, previous: Option<&AuditPrev
             vec![format!("its entry {} has the hash {}", theirs.index, theirs.hash)]
         }
         (Command::SetController(change), _) => compared(&Value::Null, &json(change)),
+        (Command::RecordVmSnapshot(record), _) => vec![format!("name = {}", record.name)],
+        (Command::RevertVm(revert), _) => vec![format!("to \"{}\"", revert.snapshot)],
         (Command::HoldEvacuation(hold), _) => vec![format!("{} s", hold.duration_ms / 1000)],
         (Command::RestoreFromTrash(restore), _) => {
             restore.name.iter().map(|name| format!("name = {name}")).collect()
@@ -137,7 +173,7 @@ fn requested(reader: &Reader<'_>, command: &Command, previous: Option<&AuditPrev
 fn approval(state: &State, command: &Command) -> Vec<String> {
     match command {
         Command::SetTwoPersonRule(change) if !change.approvers.is_empty() => {
-            let users = change.approvers.iter().map(|id| state.title(scp_model::Subject::User(*id)));
+            let users = change.approvers.iter().map(|id| state.title(Subject::User(*id)));
             vec![format!("approvers = {}", listed(users, ", "))]
         }
         Command::RequestApproval(request) => [request.need.english(), request.reason.clone()]
@@ -145,6 +181,7 @@ fn approval(state: &State, command: &Command) -> Vec<String> {
             .filter(|text| !text.is_empty())
             .collect(),
         Command::DecideApproval(decision) => vec![format!("request {}", decision.number)],
+        Command::NoteApprovalMail(note) => vec![format!("request {}", note.number)],
         Command::OpenEmergencyAccess(access) => {
             vec![format!("{} s", access.duration_s), access.reason.clone()]
         }
@@ -330,13 +367,28 @@ fn is_bytes(value: &Value) -> bool {
     value.as_array().is_some_and(|items| items.iter().any(Value::is_number))
 }
 
+/// A value in the notation of the changes, with a route as users type it.
+fn plain(value: &Value) -> String {
+    match value {
+        Value::Object(fields) => match Route::deserialize(value) {
+            Ok(route) if fields.len() == 2 => Value::from(route.to_string()).to_string(),
+            Ok(_) | Err(_) => {
+                let present = fields.iter().filter(|(_, field)| !field.is_null());
+                format!("({})", listed(present.map(|(key, field)| format!("{key} = {}", plain(field))), ", "))
+            }
+        },
+        Value::Array(items) => format!("({})", listed(items.iter().map(plain), ", ")),
+        _ => value.to_string(),
+    }
+}
+
 /// The value as text, or `None` if it is too long or may be a secret.
 fn shown(value: &Value) -> Option<String> {
     // Show only the URL of a mail relay or a mirror, and strip the digest of its credentials that follows.
     let url_and_digest = value.as_str().and_then(|text| text.split_once(&format!(" {DIGEST_PREFIX}")));
     let text = match url_and_digest {
         Some((url, _)) => Value::from(url).to_string(),
-        None => value.to_string(),
+        None => plain(value),
     };
 
     let is_hidden = is_bytes(value) || text.len() > VALUE_BYTES_MAX || text.contains(DIGEST_PREFIX);

@@ -10,6 +10,7 @@ pub(crate) mod approvals;
 pub(crate) mod audit;
 mod audit_changes;
 pub(crate) mod audit_diff;
+pub(crate) mod audit_snapshots;
 pub(crate) mod backup_catalog;
 pub(crate) mod backup_targets;
 mod backups;

@@ -37,7 +37,7 @@ pub struct AuditQuery {
     /// Maximum number of entries: 1 to 1000, 100 when absent; 50,000 for a signed response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
-    /// Include the nodes' own actions: placements, reports, repairs.
+    /// Include the nodes' own actions: placements, reports, repairs. A list then also has the steps of a VM's snapshot.
     #[serde(default)]
     pub nodes: bool,
     /// Read consistency: `linearizable` (default) or `stale`.

@@ -30,7 +30,7 @@ async function inspectForms(visitor, screen, opened) {
 }
 
 /**
- * `forms`: also open every form. `isNew(screen)`: whether to inspect a screen, beside visiting it. `check(screen)` runs on each.
+ * `forms`: also open every form. `isNew(screen)`: whether to inspect a screen, beside visiting it. `check(screen, hash)` runs on each.
  * Returns the screens.
  */
 export async function crawl(visitor, { forms = false, isNew = () => true, check = async () => {} } = {}) {
@@ -39,7 +39,7 @@ export async function crawl(visitor, { forms = false, isNew = () => true, check 
   for (const [screen, hash] of seen) {
     await visitor.go(hash);
     if (isNew(screen)) await visitor.inspect(screen);
-    await check(screen);
+    await check(screen, hash);
     for (const link of await visitor.page.evaluate(links, [
       "guestbook",
       "counter",

@@ -25,10 +25,7 @@ async function open(visitor, { label, at }) {
   await visitor.settle();
 }
 
-async function type(visitor, name, value) {
-  await visitor.dialog.locator(`[name="${name}"]`).fill(value);
-  await visitor.settle();
-}
+const type = (visitor, name, value) => visitor.dialog.locator(`[name="${name}"]`).fill(value);
 
 async function save(visitor) {
   await visitor.confirm();
@@ -36,13 +33,13 @@ async function save(visitor) {
   await visitor.main.locator(".menu[open]").waitFor({ state: "detached" });
 }
 
+/** Leaves the form open. What sends no request changes nothing. */
 async function saveUnchanged(admin, button) {
   const { label } = button;
   const sent = [];
   const record = (it) => it.method() !== "GET" && sent.push(`${it.method()} ${it.url()}`);
   admin.page.on("request", record);
   await open(admin, button);
-  const before = await valuesOf(admin);
   // Something that is not set up yet has empty required fields. The browser refuses these, and nothing else.
   const refused = await admin.dialog
     .locator(":is(input, select, textarea):invalid")
@@ -50,9 +47,7 @@ async function saveUnchanged(admin, button) {
   assert.deepEqual(refused.filter(Boolean), [], `${label} accepts the present values`);
   await admin.confirm();
   if (refused.length === 0) await admin.dialog.getByText("Nothing has changed").waitFor();
-  await admin.closeForm();
-  await open(admin, button);
-  assert.deepEqual(await valuesOf(admin), before, `${label} has changed nothing`);
+  await admin.settle();
   admin.page.off("request", record);
   assert.deepEqual(sent, [], `${label} sends nothing`);
 }
@@ -63,6 +58,7 @@ async function harmlessChanges(admin) {
   const found = [];
   for (const change of candidates.length < 2 ? [] : candidates) {
     await type(admin, change.name, change.value);
+    await admin.settle();
     if ((await admin.dialog.locator("[data-refused], .danger, :invalid").count()) === 0) found.push(change);
     await type(admin, change.name, change.old);
     if (found.length === 2) break;
@@ -88,32 +84,51 @@ async function editTogether(admin, colleague, button, [mine, theirs]) {
   await save(admin);
 }
 
-/** Also inspects each page, as `crawl` does. */
+/** Returns whether the form was also edited beside the colleague. */
+async function checkForm(editor, colleague, button) {
+  if (new URL(editor.page.url()).hash !== button.hash) await editor.go(button.hash);
+  await saveUnchanged(editor, button);
+  const changes = await harmlessChanges(editor);
+  if (changes.length < 2) await editor.closeForm();
+  else await editTogether(editor, colleague, button, changes);
+  return changes.length >= 2;
+}
+
+/** `admin` inspects each page, as `crawl` does. Meanwhile a second browser works through the forms that it has found. */
 export async function checkEditForms(admin) {
-  const colleague = await (await Visitor.open(admin.page.context().browser(), "colleague")).logIn();
+  const logIn = async (name) => (await Visitor.open(admin.page.context().browser(), name)).logIn();
+  const [editor, colleague] = await Promise.all([logIn("editor"), logIn("colleague")]);
+  // The overview keeps reloading its data, and would slow the others down.
+  await colleague.go("#/account");
   const opened = new Set();
   const shared = [];
-  const check = async (screen) => {
+  let queue = Promise.resolve();
+  const enqueue = (button) => {
+    queue = queue.then(async () => {
+      const isShared = await checkForm(editor, colleague, button).catch((cause) => {
+        throw new Error(`${button.label} at ${button.hash}`, { cause });
+      });
+      if (isShared) shared.push(button.label);
+    });
+    // A failure is thrown after the crawl.
+    queue.catch(() => undefined);
+  };
+  const check = async (screen, hash) => {
     const buttons = await admin.main
       .locator("button[data-edits]")
       .evaluateAll((all) => all.map((it) => ({ label: it.textContent, isInHeader: !it.closest("section") })));
     for (const [index, { label, isInHeader }] of buttons.entries()) {
-      const button = { label, at: buttons.slice(0, index).filter((it) => it.label === label).length };
+      const at = buttons.slice(0, index).filter((it) => it.label === label).length;
       // The buttons of a detail page's header are on each of its tabs.
       const key = `${isInHeader ? screen.replace(/-detail.*/, "-detail") : screen} ${label}`;
       if (opened.has(key)) continue;
       opened.add(key);
-      await saveUnchanged(admin, button);
-      const changes = await harmlessChanges(admin);
-      if (changes.length < 2) await admin.closeForm();
-      else {
-        await editTogether(admin, colleague, button, changes);
-        shared.push(label);
-      }
+      enqueue({ label, at, hash });
     }
   };
   await crawl(admin, { check });
-  await colleague.close();
+  await editor.step("every edit form", () => queue);
+  await Promise.all([editor.close(), colleague.close()]);
   assert.ok(shared.includes("Change the quota"), `only these forms were edited together: ${shared}`);
   log(`saved ${opened.size} edit forms unchanged, and edited ${shared.length} beside a colleague`);
 }

@@ -105,7 +105,7 @@ export async function deploy(admin) {
   await admin.dialog.getByRole("button", { name: "Close" }).click();
   await admin.main.getByRole("heading", { name: "guestbook", exact: true }).waitFor();
   await admin.inspect("apps-rollout");
-  await admin.badge(/Running|Degraded/);
+  await admin.badge("Running");
   await opensAs(admin, 1);
   await admin.tab("Log");
   await admin.main.getByLabel("Follow").check();
@@ -208,8 +208,8 @@ export async function addPeople(admin) {
   await admin.closeForm();
 }
 
-/** The page is not reloaded. Returns the dead server. */
-export async function watchServerDie(admin) {
+/** The page is not reloaded. `meanwhile` runs while the VM waits for its evacuation. Returns the dead server. */
+export async function watchServerDie(admin, meanwhile = async () => {}) {
   const lost = (await scpctl("vm show counter")).node.name;
   await admin.go("#/");
   const servers = admin.main.locator(".server");
@@ -219,7 +219,7 @@ export async function watchServerDie(admin) {
   await power(lost, "off");
   await servers.filter(named).locator(".badge", { hasText: "Down" }).waitFor();
   await admin.main.locator(".incident h2", { hasText: `Server ${lost} does not answer` }).waitFor();
-  await servers.filter({ hasNot: named.has }).filter(vm).waitFor();
+  await Promise.all([servers.filter({ hasNot: named.has }).filter(vm).waitFor(), meanwhile()]);
   await admin.inspect("overview-server-down");
   return lost;
 }

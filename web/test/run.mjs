@@ -10,20 +10,27 @@ import { operateScreen } from "./screen.mjs";
 import { runTasks } from "./tasks.mjs";
 import { findings, launch, Visitor, visit } from "./visitor.mjs";
 
-async function work(admin) {
+/** A clerk works in a second browser while the administrator waits for the city. Returns the wait for the VM's boot. */
+async function work(browser, admin) {
   await admin.step("logged in", journey.logIn);
   const password = await admin.step("ordered a database", journey.createDatabase);
-  await admin.step("created a VM", journey.createVm);
-  await admin.step("deployed an application, opened it and read its log", journey.deploy);
-  await admin.step("backed the database up", () => journey.startRestore(admin, password));
+  const clerk = await Visitor.open(browser, "clerk");
+  await Promise.all([
+    admin.step("created a VM", journey.createVm),
+    clerk.step("added a project and two users", async () => journey.addPeople(await clerk.logIn())),
+  ]);
+  const operate = async () => {
+    await admin.step("deployed an application, opened it and read its log", journey.deploy);
+    await admin.step("backed the database up", () => journey.startRestore(admin, password));
+  };
+  await Promise.all([
+    operate(),
+    clerk.step("imported a VM, after a damaged disk was refused", importVm).then(clerk.close),
+  ]);
   await admin.step("typed in the VM's console", journey.typeInConsole);
   const awaitBoot = await admin.step("operated the VM's screen", operateScreen);
-  await admin.step("added a project and two users", journey.addPeople);
-  await admin.step("imported a VM, after a damaged disk was refused", importVm);
   await admin.step("restored the database with its row", () => journey.finishRestore(admin, password));
-  await admin.step("saw the VM boot after Ctrl+Alt+Del", awaitBoot);
-  // An idle page keeps reloading its data, and would slow the others down.
-  await admin.go("#/account");
+  return awaitBoot;
 }
 
 /** A real shell splits each command, and scpctl parses all that comes before --help. */
@@ -47,10 +54,16 @@ async function checkCommands() {
 /** The short run of CI, which stops at its first failure. */
 async function run(browser) {
   const admin = await Visitor.open(browser, "administrator");
-  await work(admin);
+  const awaitBoot = await work(browser, admin);
   await admin.step("every page and every edit form as an administrator", () => checkEditForms(admin));
-  await visit(browser, "neighbour", "every page as a member of another project", asNeighbour);
-  const lost = await admin.step("watched a server die, and its VM start elsewhere", journey.watchServerDie);
+  await admin.step("saw the VM boot after Ctrl+Alt+Del", awaitBoot);
+  const meanwhile = async () => {
+    await checkCommands();
+    await visit(browser, "neighbour", "every page as a member of another project", asNeighbour);
+  };
+  const lost = await admin.step("watched a server die, and its VM start elsewhere", () =>
+    journey.watchServerDie(admin, meanwhile),
+  );
   await admin.step("saw the last known state without a quorum", () => journey.loseQuorum(admin, lost));
   admin.expected = ["401", "503"];
   await admin.step("logged out", async ({ page }) => {
@@ -63,8 +76,7 @@ if (settings.kept) settings.url = await develop(settings.url, "once");
 else rmSync(settings.screenshots, { recursive: true, force: true });
 const browser = await launch();
 try {
-  await (settings.mode === "demo" ? runTasks(browser) : run(browser));
-  await checkCommands();
+  await (settings.mode === "demo" ? runTasks(browser).then(checkCommands) : run(browser));
 } catch (error) {
   findings.errors.push(error);
 }

@@ -76,6 +76,7 @@ async fn the_disks_of_a_vm_snapshot_are_deleted_only_together() {
     city.vm("web").await;
     city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10, "vm": "web" })).await.ok();
     city.post("member", "/v1/vms/web/snapshots", json!({ "name": "monday" })).await.ok();
+    assert_eq!(city.get("member", "/v1/images/monday-data").await.ok()["is_snapshot"], true);
     let refused = city.delete("member", "/v1/images/monday-data").await.problem("in_use");
     assert!(refused["remedy"].to_string().contains("vm delete-snapshot web monday"), "{refused}");
 

@@ -4,7 +4,7 @@ import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useItems } from "../api/hooks";
 import { t } from "../i18n";
 import { Said } from "../ui/notices";
-import { type Field, initialValues, readRows, type Values, visibleFields } from "./model";
+import { chosen, type Field, initialValues, readRows, type Values, visibleFields } from "./model";
 
 interface Props {
   name: string;
@@ -191,8 +191,7 @@ function Select({ name, field, values, onValue, shared }: Props & { shared: Shar
     choices.unshift({ value: present, text: present || t("None") });
   const value = values[name] ?? "";
   const isSettled = !source || data !== undefined;
-  const wanted = [value, source?.preferred].map((it) => choices.find((choice) => choice.value === it));
-  const valid = (wanted.find(Boolean) ?? choices[0])?.value ?? "";
+  const valid = chosen(choices, [value, source?.preferred]);
   useLayoutEffect(() => {
     if (isSettled && valid !== value) onValue(valid);
   });
@@ -204,6 +203,7 @@ function Select({ name, field, values, onValue, shared }: Props & { shared: Shar
         aria-busy={!isSettled && !error}
         onInput={(it) => onValue(it.currentTarget.value)}
       >
+        {valid === "" && choices[0]?.isNeverDefault && <option value="" />}
         {choices.map((choice) => (
           <option key={choice.value} value={choice.value}>
             {choice.text}

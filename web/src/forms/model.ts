@@ -14,6 +14,8 @@ export interface Choice {
   text: string;
   /** Choices from the API are sorted by this, and then by their text. */
   rank?: number;
+  /** The user has to choose it. */
+  isNeverDefault?: true;
 }
 
 /** `factor` is the number of the API's units in one of the field's. */
@@ -209,6 +211,12 @@ export const sizeField = (label: string, initialMib: number, apiName?: string): 
   ...unitField(`${label} (GiB)`, GIB, initialMib),
   apiName,
 });
+
+/** The first of `wanted` that is a choice, or else the default. */
+export function chosen(choices: Choice[], wanted: (string | undefined)[]): string {
+  const present = wanted.find((value) => choices.some((it) => it.value === value));
+  return present ?? choices.find((it) => !it.isNeverDefault)?.value ?? "";
+}
 
 export const selectField = (label: string, choices: Choice[], initial?: string): Field => ({
   label,

@@ -42,7 +42,13 @@ const unclaimed = (error: ApiError, fields: Entry[]) =>
 const isAtFields = (error: ApiError, fields: Entry[]) =>
   !!error.problem.invalid?.length && error.problem.invalid.every((it) => ownerOf(it, fields));
 
-export function Refusal({ fields, error }: { fields: Entry[]; error: ApiError }) {
+interface RefusalProps {
+  fields: Entry[];
+  error: ApiError;
+  namesFields?: boolean;
+}
+
+export function Refusal({ fields, error, namesFields }: RefusalProps) {
   const isExplained = isAtFields(error, fields);
   const summary = isExplained ? t("Correct the marked fields.") : error.problem.code === "no_quorum" && t("No quorum");
   return (
@@ -57,15 +63,17 @@ export function Refusal({ fields, error }: { fields: Entry[]; error: ApiError })
           {summary}
         </p>
       ) : (
-        <Problem error={unclaimed(error, fields)} />
+        <Problem error={unclaimed(error, fields)} namesFields={namesFields} />
       )}
     </div>
   );
 }
 
 /** The refusal that a submission would get, unless the fields show it. */
-export const ExpectedRefusal = ({ fields, error }: { fields: Entry[]; error: ApiError }) =>
-  isAtFields(error, fields) ? null : <Problem error={unclaimed(error, fields)} role="status" />;
+export const ExpectedRefusal = ({ fields, error, namesFields }: RefusalProps) =>
+  isAtFields(error, fields) ? null : (
+    <Problem error={unclaimed(error, fields)} role="status" namesFields={namesFields} />
+  );
 
 const UNFOLDED_MAX = 6;
 

@@ -40,7 +40,7 @@ async function loadFacts() {
   return { encryption, isConfirmed, isProtected, targets: targets.items, domain: settings.domain };
 }
 
-function stepsOf(status: Api["Status"], facts: Awaited<ReturnType<typeof loadFacts>>): Step[] {
+export function stepsOf(status: Api["Status"], facts: Awaited<ReturnType<typeof loadFacts>>): Step[] {
   const link = (label: string, ...route: string[]) => ({ label, href: href(...route) });
   const isOnOwnDisk = (name: string) =>
     status.warnings.some((it) => it.code === "backup_target_own_disk" && it.messages?.[0]?.parameters.target === name);

@@ -42,6 +42,8 @@ const PHASES: Record<Tone, Record<string, Label>> = {
   warn: {
     pending: "Waiting",
     degraded: "Degraded",
+    partly_down: "Partly down",
+    lacks_replica: "Lacks a replica",
     maintenance: "In maintenance",
     paused: "Paused for a change",
     paused_by_user: "Paused by a user",

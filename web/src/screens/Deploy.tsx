@@ -426,7 +426,7 @@ export function Deploy({ appId }: { appId?: string }) {
           />
         )
       )}
-      {error && <Problem error={error} />}
+      {error && <Problem error={error} namesFields />}
       {staged && <Advice staged={staged} chosen={app.data} />}
     </>
   );

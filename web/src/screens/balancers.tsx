@@ -100,10 +100,16 @@ const create = () =>
 
 const change = (item: Balancer, body: Change) => call("PATCH", pathOf(BALANCERS, item), body);
 
+/** The last route is the automatic host name, which cannot be removed. */
+export const ownRoutes = (it: Balancer) => it.routes.slice(0, -1);
+
 function settingsFields(now: Balancer) {
   const isHttp = now.protocol === "http";
   return {
-    routes: isHttp && { ...listField(t("Host names"), now.routes), apiName: "add_routes" },
+    routes: isHttp && {
+      ...listField(t("Host names"), ownRoutes(now), t("It also keeps {name}.", { name: now.routes.at(-1) ?? "" })),
+      apiName: "add_routes",
+    },
     port: !isHttp && { ...numberField(t("Port"), 0, 1, 65_535), initial: String(now.port ?? "") },
     member_port: numberField(t("Port of the members"), now.member_port, 1, 65_535),
     health_path: { ...textField(t("Health check"), now.health_path), placeholder: "/health" },
@@ -120,7 +126,7 @@ const edit = (item: Balancer) =>
     read: pathOf(BALANCERS, item),
     fields: settingsFields,
     command({ routes, selector, ...plain }, now) {
-      const { added, removed } = difference(now.routes, routes);
+      const { added, removed } = difference(ownRoutes(now), routes);
       const labels = Object.entries(selector ?? {}).map((pair) => option("--selector", pair.join("=")));
       return on(
         "lb set",
@@ -132,7 +138,7 @@ const edit = (item: Balancer) =>
       );
     },
     requests({ routes, ...body }, now) {
-      const { added, removed } = difference(now.routes, routes);
+      const { added, removed } = difference(ownRoutes(now), routes);
       return change(item, { ...body, add_routes: added, remove_routes: removed });
     },
   });
@@ -233,9 +239,19 @@ function Members({ item }: { item: Balancer }) {
   );
 }
 
+/** `url` has an added host name, which may not be in the DNS yet. The automatic one stays beside it. */
+export function urlsOf({ url, routes }: Balancer): string[] {
+  if (!url) return [];
+  return [...new Set([url.replace(/\/\/[^:/]+(:\d+)?.*/, `//${routes.at(-1)}$1`), url])];
+}
+
 const address = (it: Balancer) =>
   it.url ? (
-    <WebLink url={it.url} />
+    <span class="inline-list">
+      {urlsOf(it).map((url) => (
+        <WebLink key={url} url={url} />
+      ))}
+    </span>
   ) : (
     <Codes
       of={(it.address ? [it.floating_ip, it.address] : it.router_addresses).map((host) => host && `${host}:${it.port}`)}

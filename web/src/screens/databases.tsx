@@ -38,7 +38,7 @@ const working = (it: Database) =>
 
 function databasePhase(it: Database): string {
   if (it.members.length === 0) return "pending";
-  if (it.ready) return working(it) < attainable(it.wanted_members) ? "degraded" : "ready";
+  if (it.ready) return working(it) < attainable(it.wanted_members) ? "lacks_replica" : "ready";
   if (it.members.some((member) => !member.up || member.phase === "failing" || member.write_error)) return "unavailable";
   // A new user or setting also clears `ready`, while the database keeps serving.
   const serves = it.members.some((member) => member.phase === "serving");

@@ -237,7 +237,7 @@ function Trace({ item }: { item: Network }) {
     const packet = protocol === "icmp" ? protocol : `${protocol}:${port}`;
     get<Api["NetworkTrace"]>(url("/v1/network-trace", { from, to, packet, project })).then(
       (trace) => setResult(<Verdict trace={trace} />),
-      (error) => setResult(<Problem error={asApiError(error)} />),
+      (error) => setResult(<Problem error={asApiError(error)} namesFields />),
     );
   };
   const target = protocol === "icmp" ? to || "TO" : `${to.includes(":") ? `[${to}]` : to || "TO"}:${port}`;

@@ -58,7 +58,9 @@ export const imageField = (kinds: "disks" | "disks and installers" = "disks", pr
     path: () => "/v1/images",
     choice(it: Api["Image"], values) {
       if (it.visibility !== "public" && it.project.id !== (project ?? values.project)) return false;
-      // The project's own images include its snapshots, which make a poor default.
+      // A snapshot has another VM's data.
+      if (it.is_snapshot && it.visibility !== "public")
+        return { value: it.name, text: t("{name} (snapshot)", { name: it.name }), rank: 2, isNeverDefault: true };
       if (!it.is_iso) return { value: it.name, text: it.name, rank: it.visibility === "public" ? -1 : 0 };
       const text = t("{name} (install on a blank disk)", { name: it.name });
       return kinds !== "disks" && { value: ISO + it.name, text, rank: 1 };

@@ -28,7 +28,7 @@ export function volumePhase(volume: Volume): string {
   const isNew = volume.replicas.every((it) => it.up && !it.format);
   if (isNew && inSync(volume) < attainable(volume.wanted_replicas)) return "pending";
   if (inSync(volume) === 0) return "unavailable";
-  return inSync(volume) < attainable(volume.wanted_replicas) ? "degraded" : "ready";
+  return inSync(volume) < attainable(volume.wanted_replicas) ? "lacks_replica" : "ready";
 }
 
 const Export = lazy(async () => (await import("./iscsi")).Iscsi);

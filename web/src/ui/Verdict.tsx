@@ -23,12 +23,19 @@ const PENDING: Record<Api["PendingChange"], Label> = {
 const resultOf = ({ id, verdict }: Named): Result | undefined =>
   verdict ?? city.get()?.status.services?.problems.find((it) => it.id === id);
 
-const keywordOf = ({ state, cause = "" }: Result) => (["idle", "paused_by_user"].includes(cause) ? cause : state);
+function keywordOf({ state, cause = "" }: Result): string {
+  if (["idle", "paused_by_user"].includes(cause)) return cause;
+  return state === "degraded" ? "partly_down" : state;
+}
+
+/** Own phases of a service that lacks a part. They are shown beside its verdict, since its clients may still be served. */
+const INCOMPLETE = ["degraded", "lacks_replica"];
 
 /** A service's verdict, unless its own phase says the same more exactly, or is newer: a verdict waits for probes. */
 export function shownPhase(item: Named, own?: string): string | undefined {
   const result = resultOf(item);
   if (!result || !own) return own ?? (result && keywordOf(result));
+  if (INCOMPLETE.includes(own)) return keywordOf(result);
   if (["working", "stopped"].includes(result.state) || ["stopping", "stopped", "deleting"].includes(own)) return own;
   return result.state === "starting" && phase(own).tone === "busy" ? own : keywordOf(result);
 }
@@ -41,6 +48,7 @@ export function ServicePhase({ item, own }: { item: Named; own?: string }) {
   return (
     <span class="inline-list">
       <Phase of={shown} />
+      {own && shown === "working" && INCOMPLETE.includes(own) && <Phase of={own} />}
       {pending?.map((text) => (
         <span key={text} class="badge busy long">
           {text}
@@ -50,11 +58,12 @@ export function ServicePhase({ item, own }: { item: Named; own?: string }) {
   );
 }
 
-/** Why the badge shows the verdict. A service that is starting needs no explanation. */
+/** Why the badge shows the verdict. A start needs an explanation only where there is no own phase: a load balancer's check fails. */
 export function Verdict({ item, own }: { item: Named; own?: string }) {
   useStore(city);
   const result = resultOf(item);
-  if (!result?.reason || result.state === "starting" || shownPhase(item, own) !== keywordOf(result)) return null;
+  if (!result?.reason || (result.state === "starting" && own) || shownPhase(item, own) !== keywordOf(result))
+    return null;
   return (
     <div class={`notice ${["down", "degraded"].includes(result.state) ? "bad" : "warn"}`} role="status">
       <p>

@@ -59,7 +59,14 @@ export const FieldFault = ({ why, remedy }: Api["InvalidField"]) => (
   </>
 );
 
-export function Problem({ error, role = "alert" }: { error: ApiError; role?: "alert" | "status" }) {
+interface ProblemProps {
+  error: ApiError;
+  role?: "alert" | "status";
+  /** The request comes from a file or a query whose keys the user knows. Elsewhere the API's names mean nothing to them. */
+  namesFields?: boolean;
+}
+
+export function Problem({ error, role = "alert", namesFields }: ProblemProps) {
   const { title, detail, reason, remedy, invalid, status } = error.problem;
   return (
     <div class="notice bad" role={role}>
@@ -77,7 +84,12 @@ export function Problem({ error, role = "alert" }: { error: ApiError; role?: "al
       )}
       {invalid?.map((it) => (
         <p key={it.field}>
-          <code>{it.field}</code>: <FieldFault {...it} />
+          {namesFields && (
+            <>
+              <code>{it.field}</code>:{" "}
+            </>
+          )}
+          <FieldFault {...it} />
         </p>
       ))}
       {reason && (needsSummary(detail) || !detail.endsWith(reason)) && (

@@ -174,9 +174,9 @@ async function mountShare(admin) {
   const Network = (await scpctl(`db show ${databases[0].database.id}`)).network.name;
   const command = await admin.submit("Create a share", { Name: "leaflets", "Size (GiB)": "0.125", Network });
   assert.ok(command.includes(`--network ${Network}`));
-  const status = admin.main.locator(".badge").filter({ hasText: /Ready|Degraded/ });
+  const status = admin.main.locator(".badge").filter({ hasText: /Ready|Lacks a replica/ });
   await admin.main.getByRole("heading", { name: "leaflets", exact: true }).waitFor();
-  assert.doesNotMatch(await status.first().innerText(), /Degraded/);
+  assert.doesNotMatch(await status.first().innerText(), /Lacks a replica/);
   await openTab(admin, "apps", "shop", "Data");
   const mount = (path) => admin.submit("Mount a share", { Share: "leaflets", "Path in the application": path });
   await assert.rejects(mount("/app/uploads/"), /would hide files .*: uploads/);

@@ -119,6 +119,9 @@ pub struct Image {
     /// until it is published or made standalone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_replicas: bool,
+    /// The image is a snapshot of a volume or of a VM's disk, and has its data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_snapshot: bool,
     /// When the image is deleted by itself. Set if it holds what a revert or a rebuild has replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Time>,

@@ -246,6 +246,7 @@ pub fn image(state: &State, image: &Image) -> v1::Image {
             .map(|(node, status)| replica_view(state, *node, status))
             .collect(),
         in_replicas: image.is_in_replicas(),
+        is_snapshot: image.snapshot.is_some() || image.source.is_some() || image.is_in_replicas(),
         expires_at: image.expires_at().map(Into::into),
         snapshot_mib: state.snapshot_of(image).map(|snapshot| snapshot.saved_mib),
         created_at: image.created_at.into(),

@@ -1,6 +1,6 @@
 //! The verdict that `list` and `show` add to a service: whether its clients are served now, whatever its reported state says.
 
-use scp_client::v1::{PendingChange, ServiceState, ServiceVerdict};
+use scp_client::v1::{PendingChange, ProbeResult, ServiceState, ServiceVerdict};
 
 use crate::output::{self, clean};
 
@@ -26,7 +26,17 @@ pub fn table<const N: usize>(headers: [&str; N], rows: Vec<Row<'_, N>>) -> Strin
 
 fn summary(verdict: &ServiceVerdict) -> String {
     let pending = verdict.pending.iter().map(|change| words(*change));
-    [verdict.result.state.words()].into_iter().chain(pending).collect::<Vec<_>>().join("; ")
+    [state_words(&verdict.result)].into_iter().chain(pending).collect::<Vec<_>>().join("; ")
+}
+
+/// The state, or the cause where the console shows that in its place.
+fn state_words(result: &ProbeResult) -> &'static str {
+    match result.cause.as_str() {
+        "idle" => "nothing to serve",
+        "never_live" => "failed",
+        "paused_by_user" => "paused by a user",
+        _ => result.state.words(),
+    }
 }
 
 const fn words(change: PendingChange) -> &'static str {
@@ -45,6 +55,8 @@ pub fn lines(verdict: Option<&ServiceVerdict>) -> String {
     let state = result.state.words();
     let mut text = if result.state == ServiceState::Working {
         "\nIt works.\n".to_owned()
+    } else if matches!(result.cause.as_str(), "idle" | "never_live") {
+        format!("\nIt has {}: {}\n", state_words(result), result.reason)
     } else if result.reason.is_empty() {
         format!("\nIt is {state}.\n")
     } else {
@@ -63,6 +75,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_idle_load_balancer_has_the_words_of_the_console() {
+        let verdict = json!({
+            "state": "stopped", "cause": "idle", "reason": "no member", "needs_upgrade": false, "pending": []
+        });
+        let verdict: ServiceVerdict = serde_json::from_value(verdict).unwrap();
+
+        assert_eq!(summary(&verdict), "nothing to serve");
+        assert_eq!(lines(Some(&verdict)), "\nIt has nothing to serve: no member\n");
+    }
 
     #[test]
     fn a_verdict_has_what_is_pending_in_a_list_and_alone() {

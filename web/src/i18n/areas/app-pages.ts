@@ -7,6 +7,10 @@ export const texts = {
     "En pausa por orden de un usuario",
     "Σε παύση από χρήστη",
   ],
+  "Partly down": ["Parcialmente em baixo", "Funciona solo en parte", "Εν μέρει εκτός λειτουργίας"],
+  "Lacks a replica": ["Falta uma réplica", "Falta una réplica", "Λείπει ένα αντίγραφο"],
+  "{name} (snapshot)": ["{name} (instantâneo)", "{name} (instantánea)", "{name} (στιγμιότυπο)"],
+  "It also keeps {name}.": ["Mantém também {name}.", "También conserva {name}.", "Διατηρεί επίσης το {name}."],
   "Nothing to serve": ["Nada para servir", "Nada que servir", "Τίποτα προς εξυπηρέτηση"],
   "New release at the next start": [
     "Nova versão no próximo arranque",

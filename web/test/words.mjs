@@ -1,0 +1,74 @@
+// What pages say about the API's answers, without a browser.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { build } from "esbuild";
+
+const modules = ["forms/model", "forms/remarks", "health/Checklist", "screens/balancers", "screens/vm-forms"];
+const contents = [...modules, "i18n/words", "ui/notices", "ui/Verdict"].map((it) => `export * from "./src/${it}";`);
+const { outputFiles } = await build({
+  stdin: { contents: contents.join(""), resolveDir: "." },
+  bundle: true,
+  format: "esm",
+  write: false,
+  jsx: "automatic",
+  jsxImportSource: "preact",
+  loader: { ".css": "empty" },
+});
+const browser = { document: {}, localStorage: undefined, location: { hash: "" }, addEventListener() {} };
+for (const [name, value] of Object.entries(browser)) Object.defineProperty(globalThis, name, { value });
+const ui = await import(`data:text/javascript;base64,${Buffer.from(outputFiles[0].contents).toString("base64")}`);
+
+/** The text of components that have no hooks. */
+function textOf(node) {
+  if (Array.isArray(node)) return node.map(textOf).join("");
+  if (!node?.props) return node || "";
+  return textOf(typeof node.type === "function" ? node.type(node.props) : node.props.children);
+}
+
+test("a badge shows the verdict in the words of scpctl, whatever part the service lacks", () => {
+  for (const [verdict, own, text] of [
+    [{ state: "working" }, "lacks_replica", "Running"],
+    [{ state: "working" }, "degraded", "Running"],
+    [{ state: "degraded" }, "running", "Partly down"],
+    [{ state: "down" }, "lacks_replica", "Down"],
+    [{ state: "stopped", cause: "idle" }, undefined, "Nothing to serve"],
+  ])
+    assert.equal(ui.phase(ui.shownPhase({ id: "a", verdict }, own)).text, text);
+});
+
+test("a load balancer keeps its automatic host name", () => {
+  const automatic = { url: "https://front.apps.example:8443", routes: ["front.apps.example"] };
+  const named = { url: "https://www.example.org:8443/pay", routes: ["www.example.org/pay", "front.apps.example"] };
+  assert.deepEqual([automatic, named].map(ui.ownRoutes), [[], ["www.example.org/pay"]]);
+  assert.deepEqual([automatic, named].map(ui.urlsOf), [[automatic.url], [automatic.url, named.url]]);
+});
+
+test("a range is refused in the field's unit", () => {
+  const invalid = { field: "disk_mib", why: "0 is not within 512 to 10240", min: 512, max: 10_240 };
+  assert.equal(textOf(ui.Fault({ field: ui.sizeField("Disk", 1024), invalid })), "Enter a number from 0.5 to 10 GiB.");
+});
+
+test("a refusal has the API's name of a field only on request", () => {
+  const error = { problem: { detail: "", invalid: [{ field: "without_user", why: "shop logs in as it" }] } };
+  assert.match(textOf(ui.Problem({ error })), /^shop logs in as it/i);
+  assert.match(textOf(ui.Problem({ error, namesFields: true })), /^without_user: /);
+});
+
+test("the checklist unticks the alert address when its mail has no relay", () => {
+  const facts = { encryption: {}, targets: [] };
+  const isTicked = (...warnings) =>
+    ui.stepsOf({ has_alert_address: true, warnings }, facts).find(([, title]) => title === "Alert address")[0];
+  const undelivered = { code: "alert_undelivered" };
+  assert.deepEqual(
+    [isTicked(), isTicked(undelivered), isTicked({ ...undelivered, project: "a" })],
+    [true, false, true],
+  );
+});
+
+test("a snapshot is never a new VM's default image", () => {
+  const choice = (image) => ui.imageField("disks", "a").source.choice({ project: { id: "a" }, ...image }, {});
+  const [snapshot, image] = [choice({ name: "before-kiosk", is_snapshot: true }), choice({ name: "debian" })];
+  assert.equal(ui.chosen([snapshot, image], [""]), "debian");
+  assert.equal(ui.chosen([snapshot], [""]), "");
+  assert.equal(ui.chosen([snapshot, image], ["before-kiosk"]), "before-kiosk");
+});

@@ -64,8 +64,8 @@ Connect them:
   lb                Load balancers for VMs
 
 Back up and restore:
-  backup            Back up the whole city, single volumes, or the city's state
-  restore           Restore applications, VMs, databases and files from a backup target
+  backup            Back up the city, and list every point from which something can return
+  restore           Restore a service or a file from a backup, a snapshot or the trash
   trash             Restore or purge deleted applications, VMs, volumes and databases
 
 Monitor and troubleshoot:

@@ -25,7 +25,10 @@ const COMMANDS: &[(&str, &str)] = &[
     ("volume snapshot create", "scpctl volume snapshot VOLUME NAME"),
     ("volume set|extend", "scpctl volume resize VOLUME SIZE"),
     ("volume backup", "scpctl backup schedule VOLUME --to FOLDER; scpctl backup list"),
-    ("backup create", "scpctl backup schedule VOLUME --to FOLDER; of a database: scpctl db backup NAME"),
+    (
+        "backup create",
+        "scpctl backup target add NAME URL; scpctl backup run NAME; of a database: scpctl db backup NAME",
+    ),
     ("backup delete|rm|remove", "scpctl backup unschedule NAME"),
     ("storage volume", "scpctl volume --help"),
     ("security-group deny", "scpctl security-group revoke GROUP tcp:22"),

@@ -209,6 +209,11 @@ fn a_backup_target_restores_services_files_and_a_lost_city_and_stock_tools_read_
 }
 
 #[test]
+fn every_listed_point_can_be_restored() {
+    play(&Options { count: 1, libvirt: true }, &["places"]);
+}
+
+#[test]
 fn a_city_is_rebuilt_from_the_backups_of_the_last_release() {
     play(&Options { count: 1, libvirt: true }, &["released-backup"]);
 }

@@ -7,6 +7,10 @@ routes! {
     list_service_backups(): get "/v1/backups", query: ServiceBackupsQuery
         => 200: ServiceBackupsList, fn service_backups(&query);
 
+    /// Every point from which an object can return: in targets, schedules' folders, a database's own backups, snapshots and the trash.
+    list_saved_points(): get "/v1/backups/points", query: SavedPointsQuery
+        => 200: SavedPointList, fn saved_points(&query);
+
     /// Delete all backups of a deleted object, or of a project that a target no longer takes.
     forget_backups(): post "/v1/backups/forget", body: BackupsForget
         => 200: BackupsForgotten, fn forget_backups(&body);

@@ -35,7 +35,7 @@ use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
     app::{capacity::*, catalog::*, login::*, package::*, services::*, *},
-    backup::{files::*, recovery::*, restore::*, schedule::*, target::*, vault::*},
+    backup::{files::*, points::*, recovery::*, restore::*, schedule::*, target::*, vault::*},
     batch::*,
     city::{
         alert::*, encryption::*, history::*, outbound::*, overcommit::*, settings::*, shutdown::*, status::*,

@@ -168,6 +168,7 @@ fn backup_targets() -> OpenApiRouter<Server> {
         .routes(route!(reveal_backup_password, backup_target::reveal_backup_password))
         .routes(route!(read_backup_files, backup_target::files::read_backup_files))
         .routes(route!(list_service_backups, backup_target::catalog::list_service_backups))
+        .routes(route!(list_saved_points, backup_target::points::list_saved_points))
         .routes(route!(forget_backups, backup_target::catalog::forget_backups))
         .routes(route!(restore_backup, backup_target::restore::restore_backup))
         .routes(route!(prove_backup, backup_target::restore::prove_backup))

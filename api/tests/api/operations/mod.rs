@@ -10,6 +10,7 @@ mod jobs;
 mod kinds;
 mod point_in_time;
 mod restores;
+mod saved_points;
 mod upgrades;
 
 use std::time::Duration;

@@ -2,15 +2,17 @@
 
 use scp_client::{
     client::ClientError,
-    v1::{BackupSchedule, BackupsForget, ServiceBackups, ServiceBackupsQuery},
+    v1::{
+        BackupSchedule, BackupsForget, SavedPlaceKind, SavedPoint, SavedPointsQuery, ServiceBackups,
+        ServiceBackupsQuery,
+    },
 };
-use serde::Serialize;
 use serde_json::json;
 
 use super::volumes;
 use crate::{
     app::App,
-    commands::{object::label, resource, vm::snapshot},
+    commands::{object::label, resource, restore::places, vm::snapshot},
     error::Result,
     output::{ProjectNames, bytes, duration_ms, table},
 };
@@ -45,11 +47,7 @@ pub(super) async fn list(order: &List, app: &App) -> Result<()> {
     let client = app.client().await?;
     let services = services(order, app).await?;
     if let Some(name) = &order.name {
-        let older = beside(&services, volumes::list(name, app).await, app)?;
-        if older.is_empty() && services.iter().all(|service| service.restore_points.is_empty()) {
-            app.out.talk(format!("There is no backup of {name} yet. Who has some: scpctl backup list"));
-        }
-        return print(&older, volumes::rows, &services, app);
+        return list_points(name, order, &services, app).await;
     }
 
     let query = order.label.of(app.list_query(order.all_projects));
@@ -59,7 +57,57 @@ pub(super) async fn list(order: &List, app: &App) -> Result<()> {
         app.out.talk("There is no backup schedule yet, and no service in a target. Start here: scpctl backup target add --help");
     }
 
-    print(&schedules, resource::rows::<BackupSchedule>, &services, app)
+    if services.is_empty() {
+        return app.out.data(&schedules, |schedules| resource::rows(schedules));
+    }
+
+    // In JSON they are one array: the schedules, and then the services.
+    let mut all: Vec<_> = schedules.iter().map(|schedule| json!(schedule)).collect();
+    all.extend(services.iter().map(|service| json!(service)));
+
+    let mut tables = vec![service_rows(&services)];
+    if !schedules.is_empty() {
+        tables.push(resource::rows(&schedules));
+    }
+    app.out.data(&all, |_| tables.join("\n"))
+}
+
+/// Lists every point of a name. In JSON they are one array: the schedules' backups, the services with their points in targets, and
+/// then the other points.
+async fn list_points(name: &str, order: &List, services: &[ServiceBackups], app: &App) -> Result<()> {
+    let mut query = places::query(name, app);
+    if order.all_projects {
+        query.project = None;
+    }
+    let mut list = places::find(&query, app).await?;
+
+    // The name of a project's schedule means all of its backups.
+    if list.unread.is_empty() && list.items.iter().all(|point| point.backup.is_none()) {
+        let of_schedule = SavedPointsQuery { name: None, from: Some(format!("schedule:{name}")), ..query };
+        let mut scheduled = places::find(&of_schedule, app).await?;
+        list.items.append(&mut scheduled.items);
+        list.unread.append(&mut scheduled.unread);
+    }
+
+    let points = &list.items;
+    if points.is_empty() {
+        places::check_unread(&list, app)?;
+        app.out.talk(format!("There is no backup of {name} yet. Who has some: scpctl backup list"));
+    }
+
+    let others =
+        points.iter().filter(|point| point.backup.is_none() && point.place_kind != SavedPlaceKind::Target);
+    let mut all: Vec<_> =
+        points.iter().filter_map(|point| point.backup.as_ref()).map(|backup| json!(backup)).collect();
+    all.extend(services.iter().map(|service| json!(service)));
+    all.extend(others.map(|point| json!(point)));
+
+    let mut tables = vec![point_rows(points)];
+    if !services.is_empty() {
+        tables.insert(0, service_rows(services));
+    }
+    app.out.data(&all, |_| tables.join("\n"))?;
+    if points.is_empty() { Ok(()) } else { places::check_unread(&list, app) }
 }
 
 /// Lists the services' backups. Returns none for a label selector, because labels select only schedules.
@@ -85,39 +133,15 @@ async fn services(order: &List, app: &App) -> Result<Vec<ServiceBackups>> {
     }
 }
 
-/// Turns a failure to list scheduled folder backups (`older`) into a warning if backup targets have backups
-/// to show (`services`). A lost folder or a deleted project must not hide those.
-fn beside<T>(services: &[ServiceBackups], older: Result<Vec<T>>, app: &App) -> Result<Vec<T>> {
-    match older {
+/// Turns a failure to list the schedules into a warning if there are services to show. A deleted project must not hide those.
+fn beside<T>(services: &[ServiceBackups], schedules: Result<Vec<T>>, app: &App) -> Result<Vec<T>> {
+    match schedules {
         Err(error) if !services.is_empty() => {
             app.out.talk(format!("Schedules are not listed: {}", error.what));
             Ok(Vec::new())
         }
-        older => older,
+        schedules => schedules,
     }
-}
-
-/// Prints the backups. In JSON they are one array: the schedules or their backups, and then the services.
-fn print<T: Serialize>(
-    older: &[T],
-    rows: fn(&[T]) -> String,
-    services: &[ServiceBackups],
-    app: &App,
-) -> Result<()> {
-    if services.is_empty() {
-        return app.out.data(&older, |older| rows(older));
-    }
-
-    let mut all: Vec<_> = older.iter().map(|item| json!(item)).collect();
-    all.extend(services.iter().map(|service| json!(service)));
-
-    let mut tables = vec![service_rows(services)];
-    tables.extend(services.iter().filter(|service| !service.restore_points.is_empty()).map(point_rows));
-    if !older.is_empty() {
-        tables.push(rows(older));
-    }
-
-    app.out.data(&all, |_| tables.join("\n"))
 }
 
 fn service_rows(services: &[ServiceBackups]) -> String {
@@ -143,23 +167,47 @@ fn service_rows(services: &[ServiceBackups]) -> String {
     table(["KIND", "NAME", "PROJECT", "LAST BACKUP", "PROVEN RESTORE", "TOOK", "NOTE"], rows)
 }
 
-fn point_rows(service: &ServiceBackups) -> String {
-    let rows = service.restore_points.iter().map(|point| {
+fn point_rows(points: &[SavedPoint]) -> String {
+    let projects = ProjectNames::among(points.iter().map(|point| &point.project));
+    let rows = points.iter().map(|point| {
+        let restic_id = match &point.backup {
+            Some(backup) => backup.id.as_str(),
+            None if point.place_kind == SavedPlaceKind::Target => point.source.as_deref().unwrap_or_default(),
+            None => "",
+        };
+
         [
             match point.from {
                 Some(from) => format!("{from} to {}", point.at),
                 None => point.at.to_string(),
             },
-            point.target.clone(),
-            bytes(point.data_bytes),
-            bytes(point.added_bytes),
-            point.snapshot.chars().take(8).collect(),
+            point.kind.clone(),
+            point.object.name.clone(),
+            projects.of(&point.project),
+            point.place.clone(),
+            point.size_bytes.map(bytes).unwrap_or_default(),
+            restic_id.chars().take(12).collect(),
             point.consistency.map(snapshot::consistency).unwrap_or_default().to_owned(),
+            point.backup.as_ref().map(volumes::has_all_disks).map(resource::yes_no).unwrap_or_default(),
+            if point.deleted { format!("deleted; id {}", point.object.id) } else { String::new() },
         ]
     });
 
-    let rows = table(["RESTORE POINT", "TARGET", "DATA", "ADDED", "SNAPSHOT", "CONSISTENCY"], rows);
-    format!("{} {} ({}):\n{rows}", service.kind, service.name, service.id)
+    table(
+        [
+            "RESTORE POINT",
+            "KIND",
+            "NAME",
+            "PROJECT",
+            "FROM",
+            "SIZE",
+            "ID",
+            "CONSISTENCY",
+            "ALL DISKS",
+            "NOTE",
+        ],
+        rows,
+    )
 }
 
 pub(super) async fn forget(order: &Forget, app: &App) -> Result<()> {

@@ -4,7 +4,7 @@ pub mod address;
 mod catalog;
 mod target;
 mod vault;
-mod volumes;
+pub(crate) mod volumes;
 
 use std::{
     fs,
@@ -28,13 +28,17 @@ use crate::{
     terminal,
 };
 
-/// Backups: of everything to a target, of volumes on a schedule, and of the city's state
+/// Backups: where they go, and the points from which something can return
+///
+/// There are three ways to keep data:
+///   snapshot   instant, on the object's own disks: undoes a change        scpctl vm snapshot
+///   backup     automatic, in another place: survives the servers' loss    scpctl backup target add
+///   export     a file that you take elsewhere                             scpctl project export
 ///
 /// Examples:
 ///   scpctl backup target add nas sftp://backup@nas/city --keep 30d
-///   scpctl backup schedule web --to /mnt/backup        every day, the last 7 stay
-///   scpctl backup restore web --to yesterday --as web-yesterday
-///   scpctl backup city /media/usb/agueda.backup        only the state: users, projects, VMs, networks
+///   scpctl backup list shop
+///   scpctl restore app shop --to yesterday --as shop-yesterday
 #[derive(Debug, clap::Subcommand)]
 #[command(verbatim_doc_comment)]
 pub enum Command {
@@ -45,7 +49,7 @@ pub enum Command {
     ///
     /// Backups are encrypted; each stores only new data. Every backup is read back and compared.
     Schedule(volumes::Schedule),
-    /// List each service's last backup and proven restore, and the schedules; with a name, its restore points
+    /// List each service's last backup and proven restore, and the schedules; with a name, every point from which it can return
     #[command(visible_alias = "ls")]
     List(catalog::List),
     /// Delete the backups of a deleted object from the targets
@@ -54,18 +58,20 @@ pub enum Command {
     Prove(super::restore::object::Prove),
     /// Set labels of a schedule, or remove them: team=water owner=
     Label(label::Set),
-    /// Everything about a schedule: what was saved when, and what failed
+    /// Everything about a target or a schedule: what was saved when, and what failed
     #[command(visible_aliases = ["get", "info"])]
     Show {
-        /// Its name or id
+        /// Its name, or the schedule's id
         name: String,
     },
-    /// Run a schedule now
+    /// Make the backups of a target or a schedule now
     Run {
-        /// Name or id of the schedule
+        /// Its name, or the schedule's id
         name: String,
     },
-    /// Make an image or a volume of a schedule's backup; `scpctl restore` restores from a target
+    /// Restore a copy of anything that has a backup; `scpctl restore` also takes a place, and restores the original
+    ///
+    /// A schedule's backup goes first, then a target's, then a database's own. From a schedule, a boot disk becomes a snapshot.
     Restore(volumes::Restore),
     /// End schedules; the backups stay in their folder
     Unschedule {
@@ -102,9 +108,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Prove(args) => super::restore::object::prove(args, app).await,
         Command::Forget(order) => catalog::forget(order, app).await,
         Command::Label(order) => resource::run::<BackupSchedule>(&Verb::Label(order.clone()), app).await,
-        Command::Show { name } => {
-            resource::run::<BackupSchedule>(&Verb::Show { name: name.clone() }, app).await
-        }
+        Command::Show { name } => volumes::show(name, app).await,
         Command::Run { name } => volumes::run(name, app).await,
         Command::Restore(order) => volumes::restore(order, app).await,
         Command::Unschedule { names } => {

@@ -1,4 +1,4 @@
-//! Commands for scheduled volume backups and restores.
+//! Commands for schedules, and `scpctl backup run`, `show` and `restore`.
 
 use std::path::PathBuf;
 
@@ -6,23 +6,25 @@ use scp_client::{
     client::{Client, ClientError},
     v1::{
         Backup, BackupEvery, BackupSchedule, BackupScheduleCreate, BackupScheduleRestore, ImageUpload,
-        Reference, Resource, SnapshotConsistency, Time, Visibility, VmSnapshotCreate, Volume, VolumeBackups,
+        Reference, Resource, SavedPoint, SavedPointsQuery, Time, Visibility, VmSnapshotCreate, Volume,
+        VolumeBackups,
     },
 };
 
-use super::new_passphrase;
+use super::{new_passphrase, target};
 use crate::{
     app::App,
     commands::{
         image,
         operation::{follow, follow_through_outages},
         resource::{self, Shown},
+        restore::{object, places},
         vm::snapshot,
         workflow,
     },
-    error::{CliError, Result},
+    error::{CliError, Exit, Result},
     moment::{self, moment, recurring},
-    output::{bytes, table},
+    output::bytes,
     wait,
 };
 
@@ -66,15 +68,15 @@ pub struct Schedule {
 
 #[derive(Debug, clap::Args)]
 pub struct Restore {
-    /// Name or id of the volume, as it was called then; it may be deleted
-    volume: String,
+    /// Name or id of an application, VM, database, share, volume or project; it may be deleted
+    name: String,
     /// The last backup before this moment, for example "yesterday 12:00", in your time zone [default: the last one]
     #[arg(long, visible_alias = "at", value_name = "TIME", value_parser = moment)]
     to: Option<Time>,
-    /// Name of the image, volume or snapshot that is made of it [default: the old name with -restored; a snapshot: restored]
+    /// Name of the copy [default: the old name with -restored; a snapshot: restored]
     #[arg(long = "as", value_name = "NEW")]
     new: Option<String>,
-    /// All disks of its VM, from the last backup that took them at one instant; they become a snapshot of the VM
+    /// All disks of its VM, from the last backup that took them at one instant; from a schedule, they become a snapshot of the VM
     #[arg(long)]
     all_disks: bool,
     /// Restore each disk, also a boot disk, into a new volume
@@ -204,7 +206,7 @@ async fn find_scope(what: &str, app: &App) -> Result<Scope> {
 pub(super) async fn schedule(order: &Schedule, app: &App) -> Result<()> {
     let client = app.client().await?;
     let Scope { volume, project } = find_scope(&order.what, app).await?;
-    let known = schedules(app, true).await?;
+    let known = all_schedules(app).await?;
     let is_known = known.iter().any(|known| known.spec.folder == order.to);
     let passphrase = if is_known && order.passphrase_file.is_none() {
         None
@@ -242,94 +244,49 @@ pub(super) async fn schedule(order: &Schedule, app: &App) -> Result<()> {
     app.out.data(&created, resource::show)
 }
 
-async fn schedules(app: &App, all_projects: bool) -> Result<Vec<Resource<BackupSchedule>>> {
+async fn all_schedules(app: &App) -> Result<Vec<Resource<BackupSchedule>>> {
     let client = app.client().await?;
     let page = |query| client.list_resources::<BackupSchedule>(query);
-    app.all(app.list_query(all_projects), page, |schedule| &schedule.name).await
+    app.all(app.list_query(true), page, |schedule| &schedule.name).await
 }
 
-/// Backups of a volume, with the schedule that made each; the newest first.
-async fn backups_of(volume: &str, app: &App) -> Result<Vec<(String, Backup)>> {
-    backups_named(volume, app, Named::Volume).await
-}
-
-/// The objects that a name may refer to.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Named {
-    Volume,
-    Schedule,
-}
-
-async fn backups_named(name: &str, app: &App, named: Named) -> Result<Vec<(String, Backup)>> {
+/// Whether a name means a backup target. A schedule of the same name goes first.
+async fn is_target(name: &str, app: &App) -> Result<bool> {
     let client = app.client().await?;
-    let mut backups = Vec::new();
-    let mut failure = None;
-    for schedule in schedules(app, false).await? {
-        match client.backups(&schedule.id).await {
-            Ok(list) => {
-                let is_schedule = name == schedule.name || name == schedule.id;
-                let own_volume = match &schedule.spec.volume {
-                    Some(volume) if is_schedule => Some(&volume.id),
-                    _ => None,
-                };
-
-                // Filter the list, because it has all backups in the folder, including those of other schedules.
-                let own = |Backup { volume, .. }: &Backup| match named {
-                    Named::Volume => {
-                        name == volume.name || name == volume.id || own_volume == Some(&volume.id)
-                    }
-                    Named::Schedule => is_schedule,
-                };
-                backups
-                    .extend(list.items.into_iter().filter(own).map(|backup| (schedule.id.clone(), backup)));
-            }
-            Err(error) => failure = Some(error),
+    match client.get_resource::<BackupSchedule>(name, app.within(name).as_deref()).await {
+        Err(ClientError::Problem(problem)) if problem.status == 404 => {
+            Ok(client.get_backup_target(name).await.is_ok())
         }
+        Ok(_) | Err(_) => Ok(false),
     }
-
-    // Remove duplicates, because schedules that share a folder list each other's backups.
-    backups.sort_by(|(_, a), (_, b)| b.at.cmp(&a.at).then_with(|| a.id.cmp(&b.id)));
-    backups.dedup_by(|(_, a), (_, b)| a.id == b.id);
-
-    if let Some(failure) = failure
-        && backups.is_empty()
-    {
-        return Err(failure.into());
-    }
-    Ok(backups)
 }
 
-/// Lists the backups of one volume, or of one schedule.
-pub(super) async fn list(volume: &str, app: &App) -> Result<Vec<Backup>> {
-    let mut backups = backups_of(volume, app).await?;
-    if backups.is_empty() {
-        backups = backups_named(volume, app, Named::Schedule).await?;
+/// Explains a name that is neither a target's nor a schedule's.
+fn unknown_place(error: CliError, name: &str) -> CliError {
+    if error.exit != Exit::NotFound {
+        return error;
     }
-    Ok(backups.into_iter().map(|(_, backup)| backup).collect())
+    CliError { what: format!("there is no backup target or schedule {name}"), ..error }.remedy(format!(
+        "see the targets: scpctl backup target list. The schedules: scpctl backup list. The points of a service: scpctl backup list {name}"
+    ))
 }
 
-pub(super) fn rows(backups: &[Backup]) -> String {
-    table(
-        ["AT", "VOLUME", "SIZE", "ID", "CONSISTENCY", "ALL DISKS"],
-        backups.iter().map(|backup| {
-            let consistency = backup.set.as_ref().map_or(SnapshotConsistency::Crash, |set| set.consistency);
-            let consistency = snapshot::consistency(consistency).into();
-            let all_disks = resource::yes_no(has_all_disks(backup));
-            [
-                backup.at.to_string(),
-                backup.volume.name.clone(),
-                bytes(backup.size_bytes),
-                backup.id[..12].to_owned(),
-                consistency,
-                all_disks,
-            ]
-        }),
-    )
+pub(super) async fn show(name: &str, app: &App) -> Result<()> {
+    let show = resource::Verb::Show { name: name.to_owned() };
+    if is_target(name, app).await? {
+        return target::run(&target::Command::Show { name: name.to_owned() }, app).await;
+    }
+    resource::run::<BackupSchedule>(&show, app).await.map_err(|error| unknown_place(error, name))
 }
 
 pub(super) async fn run(name: &str, app: &App) -> Result<()> {
+    if is_target(name, app).await? {
+        return target::run(&target::Command::Run { name: name.to_owned(), undelete: false }, app).await;
+    }
+
     let client = app.client().await?;
-    let asked = client.run_backups(name, app.within(name).as_deref()).await?;
+    let asked = client.run_backups(name, app.within(name).as_deref()).await;
+    let asked = asked.map_err(|error| unknown_place(error.into(), name))?;
     if app.global.wait {
         let done = wait::backups(app, client, &asked).await?;
         return app.out.data(&done, resource::show);
@@ -339,19 +296,66 @@ pub(super) async fn run(name: &str, app: &App) -> Result<()> {
     Ok(())
 }
 
+/// The id of the schedule that has a point, and the backup in its folder.
+fn in_schedule(point: &SavedPoint) -> Option<(&str, &Backup)> {
+    point.source.as_deref().zip(point.backup.as_ref())
+}
+
 pub(super) async fn restore(order: &Restore, app: &App) -> Result<()> {
-    let mut backups = backups_of(&order.volume, app).await?;
-    backups.retain(|(_, backup)| !order.all_disks || has_all_disks(backup));
+    let name = &order.name;
+    let list = places::find(&SavedPointsQuery { to: order.to, ..places::query(name, app) }, app).await?;
+    places::check_unread(&list, app)?;
 
-    let newest = backups.iter().find(|(_, backup)| order.to.is_none_or(|to| backup.at <= to));
-    let Some((schedule, backup)) = newest else {
-        let before = order.to.map(|to| format!(" from before {}", moment::shown(to))).unwrap_or_default();
-        let with = if order.all_disks { " with all disks of its VM" } else { "" };
-        let what = format!("there is no such backup of {}{with}{before}", order.volume);
-        return Err(CliError::failed(what)
-            .remedy(format!("see which there are: scpctl backup list {}", order.volume)));
+    let mut scheduled = list.items.iter().filter_map(in_schedule);
+    let newest = scheduled.find(|(_, backup)| !order.all_disks || has_all_disks(backup));
+    if let Some((schedule, backup)) = newest {
+        return restore_scheduled(schedule, backup, order, app).await;
+    }
+
+    let kinds: &[&str] = match (order.all_disks, order.volumes) {
+        (false, false) => &["app", "vm", "share", "database", "volume", "project"],
+        (false, true) => &["volume"],
+        (true, false) => &["vm"],
+        (true, true) => &[],
     };
+    let new = order.new.clone().unwrap_or_else(|| format!("{name}-restored"));
+    let copy = object::Restore::copy(name, order.to, new);
+    if let Some(outcome) = places::copy_any(&list, kinds, &copy, app).await {
+        return outcome;
+    }
 
+    let before = order.to.map(|to| format!(" from before {}", moment::shown(to))).unwrap_or_default();
+    let with = if order.all_disks { " with all disks of its VM" } else { "" };
+    let remedy = match list.items.first() {
+        Some(point) => {
+            format!("it has a point in {}. See how to name that place: scpctl restore --help", point.place)
+        }
+        None => format!("see which there are: scpctl backup list {name}"),
+    };
+    Err(CliError::failed(format!("there is no such backup of {name}{with}{before}")).remedy(remedy))
+}
+
+/// Restores a point in a schedule's folder: as a volume, as a share, or as a snapshot of its VM.
+pub(crate) async fn restore_point(point: &SavedPoint, new: &str, app: &App) -> Result<()> {
+    let missing = || CliError::failed(format!("{} has no backup", point.place));
+    let (schedule, backup) = in_schedule(point).ok_or_else(missing)?;
+    if point.kind == "share" {
+        app.out.talk(format!(
+            "{new} will have what was in {} at {}.",
+            point.object.name,
+            moment::shown(point.at)
+        ));
+        let id = restore_as_volume(schedule, backup, new, app).await?;
+        return places::make_share(&id, app).await;
+    }
+
+    let all_disks = point.kind == "vm";
+    let name = point.object.name.clone();
+    let order = Restore { name, to: None, new: Some(new.to_owned()), all_disks, volumes: !all_disks };
+    restore_scheduled(schedule, backup, &order, app).await
+}
+
+async fn restore_scheduled(schedule: &str, backup: &Backup, order: &Restore, app: &App) -> Result<()> {
     if order.all_disks
         && let Some(set) = &backup.set
     {
@@ -362,7 +366,7 @@ pub(super) async fn restore(order: &Restore, app: &App) -> Result<()> {
     restore_one(schedule, backup, name, order, app).await
 }
 
-fn has_all_disks(backup: &Backup) -> bool {
+pub(super) fn has_all_disks(backup: &Backup) -> bool {
     backup.set.as_ref().is_some_and(|set| set.complete)
 }
 

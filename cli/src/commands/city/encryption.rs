@@ -144,7 +144,7 @@ async fn set_code(app: &App, replaces: Option<String>) -> Result<()> {
     set.map_err(|error| error.because(pending))?;
     app.out.talk(KEEP_THE_CODE);
     app.out.talk(
-        "Backups of the city's state from before do not open with it. Take one: scpctl backup city FILE",
+        "Earlier backups do not open with it. Each backup target gets a new one immediately. See them: scpctl backup target list",
     );
     Ok(())
 }

@@ -167,7 +167,7 @@ fn exactly(entry: &TrashEntry) -> TrashQuery {
     TrashQuery { project: None, kind: Some(entry.kind.clone()) }
 }
 
-async fn restore(app: &App, entry: &TrashEntry, name: Option<String>) -> Result<()> {
+pub(crate) async fn restore(app: &App, entry: &TrashEntry, name: Option<String>) -> Result<()> {
     let client = app.client().await?;
     let id = &entry.id;
     let renamed = name.as_ref().map(|name| format!(" as {name}")).unwrap_or_default();

@@ -155,6 +155,24 @@ async fn find(name: &str, app: &App) -> Result<Application> {
     Ok(app.client().await?.get_resource(name, app.within(name).as_deref()).await?)
 }
 
+/// Returns an application to its data from before the push that replaced a release, after a confirmation at the terminal.
+pub async fn revert_data(name: &str, release: u64, app: &App) -> Result<()> {
+    if !crate::terminal::is_there() {
+        return Err(CliError::usage("this replaces the application's data, and needs a confirmation")
+            .remedy(format!("in a script: scpctl app rollback {name} {release} --with-data --yes")));
+    }
+
+    let rollback = change::Command::Rollback {
+        name: name.to_owned(),
+        release: Some(release),
+        merge: push::MergeOptions { conflicts: None },
+        with_data: true,
+        yes: false,
+        no_wait: false,
+    };
+    change::run(&rollback, app).await
+}
+
 async fn open(name: &str, app: &App) -> Result<()> {
     let url = find(name, app).await?.spec.url.ok_or_else(|| {
         CliError::failed(format!("{name} has no URL"))

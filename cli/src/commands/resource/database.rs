@@ -1,6 +1,6 @@
 //! `scpctl db`: PostgreSQL and MySQL databases that survive server failures.
 
-mod backups;
+pub(crate) mod backups;
 mod changes;
 mod connect;
 pub mod dumps;
@@ -144,7 +144,7 @@ pub enum Command {
         /// Name or id of the database
         name: String,
     },
-    /// Point-in-time recovery (PITR): restore a moment of the last seven days as a new database
+    /// Point-in-time recovery (PITR): restore a moment as a new database; one before the last seven days comes from a target
     Restore {
         /// Name or id of the database that is backed up
         name: String,

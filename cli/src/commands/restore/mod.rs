@@ -1,13 +1,16 @@
-//! `scpctl restore`: restores from backup targets.
+//! `scpctl restore`: restores from backups, snapshots and the trash.
 
 pub(crate) mod city;
 mod files;
 pub(crate) mod object;
+pub(crate) mod places;
 
 use self::object::Restore;
 use crate::{app::App, error::Result};
 
-/// Restore from a backup target
+/// Restore from a backup, a snapshot or the trash
+///
+/// `scpctl backup list NAME` shows the points, and --from names the place of one.
 ///
 /// A lost object gets its data back, and a deleted one returns with its settings. Existing data is never overwritten: --as creates
 /// a copy beside the original.
@@ -34,11 +37,11 @@ pub enum Command {
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
-        Command::App(args) => object::restore("app", args, app).await,
-        Command::Vm(args) => object::restore("vm", args, app).await,
-        Command::Db(args) => object::restore("database", args, app).await,
-        Command::Volume(args) => object::restore("volume", args, app).await,
-        Command::Share(args) => object::restore("share", args, app).await,
+        Command::App(args) => places::restore("app", args, app).await,
+        Command::Vm(args) => places::restore("vm", args, app).await,
+        Command::Db(args) => places::restore("database", args, app).await,
+        Command::Volume(args) => places::restore("volume", args, app).await,
+        Command::Share(args) => places::restore("share", args, app).await,
         Command::City(args) => city::run(args, app).await,
         Command::Files(args) => files::run(args, app).await,
         Command::Project(args) => object::restore("project", args, app).await,

@@ -13,13 +13,21 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Restore {
     #[command(flatten)]
-    saved: Saved,
+    pub(super) saved: Saved,
     /// The last restore point up to this time, such as "yesterday 14:00" [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = moment)]
-    to: Option<Time>,
+    pub(super) to: Option<Time>,
     /// Create a copy with this name
     #[arg(long = "as", value_name = "NEW")]
-    new_name: Option<String>,
+    pub(super) new_name: Option<String>,
+}
+
+impl Restore {
+    /// The arguments that restore a copy from any target.
+    pub(crate) fn copy(name: &str, to: Option<Time>, new_name: String) -> Self {
+        let saved = Saved { name: name.to_owned(), from: None, no_wait: false };
+        Self { saved, to, new_name: Some(new_name) }
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -32,18 +40,18 @@ pub struct Prove {
 }
 
 #[derive(Debug, clap::Args)]
-struct Saved {
+pub(super) struct Saved {
     /// Its name or id
-    name: String,
-    /// The backup target [default: the one with the newest backup]
-    #[arg(long, value_name = "TARGET")]
-    from: Option<String>,
+    pub(super) name: String,
+    /// A place that `scpctl backup list NAME` shows [default: the target with the newest backup; without one, another backup]
+    #[arg(long, value_name = "PLACE")]
+    pub(super) from: Option<String>,
     /// Print the operation, and do not wait for it
     #[arg(long)]
-    no_wait: bool,
+    pub(super) no_wait: bool,
 }
 
-pub(super) async fn restore(kind: &str, args: &Restore, app: &App) -> Result<()> {
+pub(crate) async fn restore(kind: &str, args: &Restore, app: &App) -> Result<()> {
     let Restore { saved, to, new_name } = args;
     let request = BackupRestore {
         kind: kind.into(),

@@ -33,6 +33,13 @@ pub struct Revert {
     yes: bool,
 }
 
+impl Revert {
+    /// The revert that keeps the present contents, and asks at a terminal.
+    pub fn to(vm: &str, snapshot: &str) -> Self {
+        Self { snapshot: Snapshot { vm: vm.to_owned(), name: snapshot.to_owned() }, purge: false, yes: false }
+    }
+}
+
 pub fn consistency(consistency: SnapshotConsistency) -> &'static str {
     match consistency {
         SnapshotConsistency::Crash => "crash",

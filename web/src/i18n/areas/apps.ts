@@ -68,6 +68,13 @@ export const texts = {
   "Backup target": ["Destino de cópias", "Destino de copias", "Προορισμός αντιγράφων"],
   "Backup targets": ["Destinos de cópias", "Destinos de copias", "Προορισμοί αντιγράφων"],
   "Backups on the servers": ["Cópias nos servidores", "Copias en los servidores", "Αντίγραφα στους διακομιστές"],
+  "Kept in": ["Guardado em", "Guardado en", "Φυλάσσεται σε"],
+  "Other restore points": ["Outros pontos de restauro", "Otros puntos de restauración", "Άλλα σημεία επαναφοράς"],
+  "Search schedules, snapshots and the trash": [
+    "Procurar nos planos, nos instantâneos e na reciclagem",
+    "Buscar en los planes, las instantáneas y la papelera",
+    "Αναζήτηση σε προγράμματα, στιγμιότυπα και στον κάδο",
+  ],
   "Browse the files": ["Explorar os ficheiros", "Explorar los archivos", "Περιήγηση στα αρχεία"],
   "Browse, download and upload the application's files. The audit log records this access.": [
     "Explore, transfira e carregue os ficheiros da aplicação. Este acesso fica no registo de auditoria.",

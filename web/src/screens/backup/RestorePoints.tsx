@@ -10,6 +10,7 @@ import { Empty, Loaded, Said } from "../../ui/notices";
 import { Ago, Facts, Phase, Section, Time } from "../../ui/parts";
 import { PAGE_ROWS, Pager, Table } from "../../ui/Table";
 import { LastBackup, type Saved, useSaved } from ".";
+import { OtherPoints } from "./OtherPoints";
 import { forget, hasFiles, type Point, prove, restore } from "./restore-forms";
 import { SavedFiles } from "./SavedFiles";
 
@@ -70,6 +71,13 @@ export function Points({ saved }: { saved: Saved }) {
 }
 
 export const RestorePoints = ({ item }: { item: Named }) => (
+  <>
+    <InTargets item={item} />
+    <OtherPoints item={item} />
+  </>
+);
+
+const InTargets = ({ item }: { item: Named }) => (
   <Loaded from={useSaved(item)}>
     {([saved]) =>
       saved ? (

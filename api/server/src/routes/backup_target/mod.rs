@@ -2,6 +2,7 @@
 
 pub(crate) mod catalog;
 pub(crate) mod files;
+pub(crate) mod points;
 pub(crate) mod recovery;
 pub(crate) mod restore;
 mod setup;

@@ -253,10 +253,19 @@ pub(crate) async fn list_backups(
 ) -> Answer {
     let schedule = call.find_resource(Kind::BackupSchedule, &name, query.project.as_deref())?;
     let saved = call.cluster().backups(schedule.id).await?;
-    let mut saved: Vec<SavedVolume> =
-        saved.into_iter().filter(|saved| is_readable(&call, schedule.project, saved)).collect();
+    let readable = readable_backups(&call, schedule.project, saved);
+    call.ok(&v1::BackupList { items: readable.into_iter().map(|(_, backup)| backup).collect() })
+}
+
+/// The backups of a folder that the caller may read through a schedule of `project`, each with its view, the newest first.
+pub(crate) fn readable_backups(
+    call: &Call,
+    project: Option<ProjectId>,
+    mut saved: Vec<SavedVolume>,
+) -> Vec<(SavedVolume, v1::Backup)> {
+    saved.retain(|saved| is_readable(call, project, saved));
     saved.sort_by_key(|saved| std::cmp::Reverse(saved.at));
-    call.ok(&v1::BackupList { items: saved.iter().map(|backup| backup_view(backup, &saved)).collect() })
+    saved.iter().map(|backup| (backup.clone(), backup_view(backup, &saved))).collect()
 }
 
 pub(crate) async fn restore_scheduled_backup(

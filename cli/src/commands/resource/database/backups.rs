@@ -1,12 +1,18 @@
 //! Commands for database backups and restores.
 
-use scp_client::v1::{Database, DatabaseChange, DatabaseCreate, Time};
+use scp_client::v1::{Database, DatabaseChange, DatabaseCreate, SavedPlaceKind, SavedPointsQuery, Time};
 use scp_model::{Timestamp, database::fetched::RESTORE_REFUSED};
 
 use super::{create, find, new_password};
 use crate::{
     app::{App, now_ms},
-    commands::operation,
+    commands::{
+        operation,
+        restore::{
+            object::{self, Restore},
+            places,
+        },
+    },
     error::{CliError, Exit, Result},
     wait,
 };
@@ -37,7 +43,16 @@ pub(super) async fn back_up(name: &str, app: &App) -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn restore(
+/// Whether only a target can serve a restore: the database is deleted, or its own backups do not reach back to `at`.
+async fn is_only_in_target(name: &str, at: Option<Time>, app: &App) -> bool {
+    let query = SavedPointsQuery { kind: Some("database".into()), to: at, ..places::query(name, app) };
+    // The restore from the database's own backups reports what is wrong with the request.
+    let Ok(list) = places::find(&query, app).await else { return false };
+    let has = |place: SavedPlaceKind| list.items.iter().any(|point| point.place_kind == place);
+    has(SavedPlaceKind::Target) && !has(SavedPlaceKind::Database)
+}
+
+pub(crate) async fn restore(
     name: &str,
     at: Option<Time>,
     aside: Option<Option<Time>>,
@@ -46,7 +61,15 @@ pub(super) async fn restore(
     members: Option<u8>,
     app: &App,
 ) -> Result<()> {
-    let source = find(name, app).await?;
+    let source = find(name, app).await;
+    let is_deleted = source.as_ref().is_err_and(|error| error.exit == Exit::NotFound);
+    let needs_own_backups = aside.is_some() || storage_mib.is_some() || members.is_some();
+    if !needs_own_backups && (is_deleted || at.is_some()) && is_only_in_target(name, at, app).await {
+        let new = new.map_or_else(|| format!("{name}-restored"), str::to_owned);
+        return Box::pin(object::restore("database", &Restore::copy(name, at, new), app)).await;
+    }
+
+    let source = source?;
     let new = match new {
         Some(new) => new.to_owned(),
         None => format!("{}-restored", source.name),

@@ -267,8 +267,8 @@ back_up_again() {
     scpctl backup target run nas --wait
     while read -r id at; do
         json backup list "$id" >points
-        jq -e --arg at "$at" 'any(.[].restore_points[]; .at > $at)' points
-        jq -e --arg at "$at" 'any(.[].restore_points[]; (.from // .at) <= $at and $at <= .at)' points || lost=$((lost + 1))
+        jq -e --arg at "$at" 'any(.[].restore_points[]?; .at > $at)' points
+        jq -e --arg at "$at" 'any(.[].restore_points[]?; (.from // .at) <= $at and $at <= .at)' points || lost=$((lost + 1))
     done < <(jq -r '.[] | "\(.id) \(.last_backup.at)"' backups.before)
     figure disaster_lost_backups $lost
     scpctl restore volume register --to "$(cat backed-up-at)" --as register-old

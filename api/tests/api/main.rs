@@ -69,6 +69,7 @@ mod totp;
 mod trash;
 mod two_people;
 mod uploads;
+mod vaults;
 mod verdicts;
 mod versions;
 mod vm_import;

@@ -116,7 +116,7 @@ impl State {
             .collect()
     }
 
-    /// The node that runs vault backups and restores. The data passes through it, so the node that the fewest data policies
+    /// The node that adds vaults' targets, and restores their backups of release 0.3. The data passes through it, so the node that the fewest data policies
     /// forbid is chosen. Two nodes may briefly both have this role, which is harmless because a vault is append-only.
     pub fn vault_runner(&self, now: Timestamp) -> Option<NodeId> {
         let bans = |node: &Node| {

@@ -28,7 +28,7 @@ use crate::{
     consensus::{backup::CityBackups, city_clock::CityClock, machine::Published, proposer::Proposer},
     federation::{
         cities::Cities,
-        vault::{VaultExpiry, Vaults, runs::VaultRuns},
+        vault::{VaultExpiry, Vaults, service::VaultService},
     },
     history::Sampler,
     identity::{
@@ -425,7 +425,7 @@ fn start_vaults(core: &Core, backups: &Backups) -> Router {
     let vaults = &backups.vaults;
     core.service.start_serving_vaults(vaults.clone());
     core.start_service(VaultExpiry(vaults.clone()));
-    core.start_service(VaultRuns::new(backups.clone()));
+    core.start_service(VaultService::new(backups.clone()));
     vaults.router()
 }
 

@@ -16,7 +16,10 @@ use scp_backend::{
 };
 use scp_model::{
     Command, Name, NodeId, Text,
-    backup::vault::{ChangeVault, VaultChange, VaultSettings},
+    backup::{
+        target::{ChangeTarget, TargetChange},
+        vault::{ChangeVault, VaultChange, VaultSettings},
+    },
     compliance::residency::DataClass,
 };
 
@@ -77,10 +80,19 @@ pub(super) fn partner(call: &Call, text: &str) -> Result<(Name, DataClass), Prob
     Ok((name, treaty.data))
 }
 
-async fn change(mut call: Call, city: Name, change: VaultChange) -> Answer {
-    call.commit(Command::ChangeVault(Box::new(ChangeVault { city: city.clone(), change }))).await?;
-    let vault = call.made(call.state.residency.vaults.get(&city))?;
-    call.ok(&view::vault(&call.state, &city, vault, call.cluster().now()))
+fn command(city: &Name, change: VaultChange) -> Command {
+    Command::ChangeVault(Box::new(ChangeVault { city: city.clone(), change }))
+}
+
+/// The command that starts a run of the vault's target; `None` while the vault has no target.
+fn run_target(call: &Call, city: &Name) -> Option<Command> {
+    let (target, _) = call.state.target_in(city)?;
+    Some(Command::ChangeTarget(Box::new(ChangeTarget { target: target.clone(), change: TargetChange::Run })))
+}
+
+fn shown(call: &Call, city: &Name) -> Result<v1::Vault, Problem> {
+    let vault = call.made(call.state.residency.vaults.get(city))?;
+    Ok(view::vault(&call.state, city, vault, call.cluster().now()))
 }
 
 pub(crate) async fn list_vaults(call: Call) -> Answer {
@@ -108,7 +120,7 @@ fn current_settings(call: &Call, city: &Name, covered: DataClass) -> VaultSettin
 }
 
 pub(crate) async fn set_vault(
-    call: Call,
+    mut call: Call,
     Path(city): Path<String>,
     Body(body): Body<v1::VaultSet>,
 ) -> Answer {
@@ -141,7 +153,17 @@ pub(crate) async fn set_vault(
         .remedy(texts::create_one().colon(&"scpctl encryption enable")));
     }
 
-    change(call, city, VaultChange::Set(settings)).await
+    call.commit(command(&city, VaultChange::Set(settings))).await?;
+
+    // A target that is on hold still takes the settings. The answer names the hold.
+    let now = call.cluster().now();
+    let is_held =
+        call.state.target_in(&city).is_some_and(|(name, _)| call.state.run_hold(name, now).is_some());
+    let mut step = call.step();
+    if !is_held && let Some(run) = run_target(&call, &city) {
+        step.commit(run).await?;
+    }
+    call.ok(&shown(&step, &city)?)
 }
 
 pub(crate) async fn remove_vault(mut call: Call, Path(city): Path<String>) -> Answer {
@@ -150,24 +172,27 @@ pub(crate) async fn remove_vault(mut call: Call, Path(city): Path<String>) -> An
         return answer.and_then(|()| call.no_content());
     }
     let city = find_own_vault(&call, &city)?;
-    call.commit(Command::ChangeVault(Box::new(ChangeVault { city, change: VaultChange::Remove }))).await?;
+    call.commit(command(&city, VaultChange::Remove)).await?;
     call.no_content()
 }
 
-pub(crate) async fn run_vault(call: Call, Path(city): Path<String>) -> Answer {
+pub(crate) async fn run_vault(mut call: Call, Path(city): Path<String>) -> Answer {
     call.may(Action::CityResourceManage, Scope::City)?;
     let city = find_usable_vault(&call, &city)?;
-    change(call, city, VaultChange::BackUp).await
+    let run = run_target(&call, &city).unwrap_or_else(|| command(&city, VaultChange::BackUp));
+    call.commit(run).await?;
+    call.ok(&shown(&call, &city)?)
 }
 
 pub(crate) async fn restore_from_vault(
-    call: Call,
+    mut call: Call,
     Path(city): Path<String>,
     Body(body): Body<v1::VaultMoment>,
 ) -> Answer {
     call.may(Action::TreatyManage, Scope::City)?;
     let city = find_usable_vault(&call, &city)?;
-    change(call, city, VaultChange::Restore { to: body.to.map(|time| time.0) }).await
+    call.commit(command(&city, VaultChange::Restore { to: body.to.map(|time| time.0) })).await?;
+    call.ok(&shown(&call, &city)?)
 }
 
 fn listing(reply: VaultReply) -> Result<Listing, Problem> {
@@ -217,7 +242,7 @@ pub(crate) async fn host_vault(
         quota_bytes: body.quota_bytes,
         keep_s_max: body.max_keep_s.or(before.map(|vault| vault.keep_s_max)).unwrap_or(KEEP_S_MAX),
     };
-    call.commit(Command::ChangeVault(Box::new(ChangeVault { city: city.clone(), change }))).await?;
+    call.commit(command(&city, change)).await?;
 
     let vault = call.made(call.state.residency.hosted_vaults.get(&city))?;
     call.ok(&view::hosted(&call.state, &city, vault, call.cluster().now()))

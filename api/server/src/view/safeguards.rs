@@ -65,9 +65,11 @@ fn in_targets(state: &State, now: Timestamp) -> impl Iterator<Item = ResourceId>
     objects.filter_map(|object| if let Subject::Resource(key) = object.subject { Some(key.id) } else { None })
 }
 
+/// Whether a vault that has no target yet has a backup of release 0.3.
 fn is_in_vault(state: &State, resource: &Resource, now: Timestamp) -> bool {
     state.residency.vaults.iter().any(|(partner, vault)| {
-        vault.complete_at.is_some_and(|at| at >= resource.created_at)
+        state.target_in(partner).is_none()
+            && vault.complete_at.is_some_and(|at| at >= resource.created_at)
             && state.bars_from_vault(partner, Subject::Resource(resource.key()), now).is_none()
     })
 }

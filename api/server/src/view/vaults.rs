@@ -1,5 +1,7 @@
 //! API views of backups in partner cities, and the warnings about them.
 
+mod status;
+
 use std::collections::BTreeSet;
 
 use scp_api_core::view::{Names, node_reference, project_reference};
@@ -13,24 +15,28 @@ use scp_model::{
 };
 use scp_state::State;
 
+use self::status::Status;
 use super::warnings::{Noun, Warnings, named, plural};
 use crate::{texts, v1};
 
 pub(crate) fn vault(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -> v1::Vault {
     let left_out = state.left_out_of_vault(partner, now).into_iter();
+    let status = Status::of(state, partner, vault, now);
     v1::Vault {
         partner: partner.to_string(),
-        every_s: vault.settings.every_s,
+        every_s: state
+            .target_in(partner)
+            .map_or(vault.settings.every_s, |(_, target)| target.settings.every_s),
         keep_s: vault.settings.keep_s,
         classes: vault.settings.classes.iter().map(ToString::to_string).collect(),
-        backup_due: vault.is_backup_due(now),
-        backup_requested: vault.backup_request.is_some(),
+        backup_due: status.is_running,
+        backup_requested: status.is_requested,
         restore_due: vault.restore_request.is_some(),
-        complete_at: vault.complete_at.map(Into::into),
+        complete_at: status.complete_at.map(Into::into),
         left_out: left_out
             .map(|(project, why)| v1::LeftOutProject { project: project_reference(state, project), why })
             .collect(),
-        last_backup: vault.last_backup.as_ref().map(|backup| run(state, backup)),
+        last_backup: status.last_run.as_ref().map(|backup| run(state, backup)),
         last_restore: vault.last_restore.as_ref().map(|restore| run(state, restore)),
     }
 }
@@ -149,12 +155,17 @@ pub(crate) fn contents(owner: Option<&State>, listing: &Listing) -> v1::VaultCon
 
 pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnings) {
     for (partner, vault) in &state.residency.vaults {
-        let since = vault
+        let status = Status::of(state, partner, vault, now);
+        let since = status
             .complete_at
             .map_or_else(texts::there_no_complete_one_yet, |at| texts::last_complete_one_from(&v1::Time(at)));
 
         let remedy = texts::fix_then().colon(&format!("scpctl backup vault run {partner} --wait"));
-        if let Some(last) = &vault.last_backup
+        // A rebuilt city makes no backup until its data is recovered, and has its own warning of that.
+        let lineage = &state.backups.lineage;
+        let awaits_recovery = lineage.recovery.is_some() || lineage.is_rehearsal;
+        if !awaits_recovery
+            && let Some(last) = &status.last_run
             && let Some(first) = last.failures.first()
         {
             let why = match names {
@@ -170,7 +181,7 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
             if vault.complete_at.is_some() && state.target_in(partner).is_none() {
                 warning.critical();
             }
-        } else if vault.is_overdue(now) {
+        } else if status.is_overdue {
             let message = texts::backup_in_overdue(&partner, &since);
             out.add(
                 "partner_backup_overdue",

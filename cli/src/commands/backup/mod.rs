@@ -31,9 +31,9 @@ use crate::{
 /// Backups: where they go, and the points from which something can return
 ///
 /// There are three ways to keep data:
-///   snapshot   instant, on the object's own disks: undoes a change        scpctl vm snapshot
-///   backup     automatic, in another place: survives the servers' loss    scpctl backup target add
-///   export     a file that you take elsewhere                             scpctl project export
+///   snapshot   instant, on the object's own disks: undoes a change        scpctl vm snapshot --help
+///   backup     automatic, in another place: survives the servers' loss    scpctl backup target add --help
+///   export     a file that you take elsewhere                             scpctl project export --help
 ///
 /// Examples:
 ///   scpctl backup target add nas sftp://backup@nas/city --keep 30d

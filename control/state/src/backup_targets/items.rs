@@ -214,7 +214,7 @@ impl State {
         !stores.is_empty() && stores.iter().all(is_untouched)
     }
 
-    pub(super) fn creation_time(&self, subject: Subject) -> Timestamp {
+    pub fn creation_time(&self, subject: Subject) -> Timestamp {
         let at = match subject {
             Subject::Vm(id) => self.compute.vms.get(&id).map(|vm| vm.created_at),
             Subject::Resource(key) => self.resources.get(&key).map(|resource| resource.created_at),

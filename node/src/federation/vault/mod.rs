@@ -1,9 +1,9 @@
 //! Backups in a partner city: both the city that sends them and the one that stores them.
 //!
 //! ```text
-//!   home                                                      partner
-//!   runs ─┬─ backup ─▶ the backup target ─┬─ POST /vault ──▶ any node ─▶ the node with the vault ─▶ store
-//!         └─ restore ─▶ session ──────────┘  over the link    treaty?
+//!   home                                                  partner
+//!   the backup target ───────────────┬─ POST /vault ──▶ any node ─▶ the node with the vault ─▶ store
+//!   service ─▶ restore ─▶ session ───┘  over the link    treaty?
 //! ```
 //! A vault's backups are those of a target: see [`scp_backup::partner`]. The generations of release 0.3 are still hosted and
 //! restored: see [`scp_backup::vault`].
@@ -17,10 +17,10 @@
 //! - The partner hangs or is cut off: the request times out, and the run ends and is repeated later. Nothing else waits for it.
 //! - The node that runs a backup fails: another one starts over.
 
-mod backup;
 pub mod crypto;
 pub(crate) mod restore;
-pub mod runs;
+pub mod service;
+mod setup;
 mod target;
 
 use std::{

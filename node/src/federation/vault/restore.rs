@@ -36,7 +36,7 @@ use tokio_util::io::StreamReader;
 
 use super::{
     VaultError, failed,
-    runs::{INTERVAL, Run, key_name},
+    service::{INTERVAL, Run, key_name},
 };
 use crate::backups::Backups;
 

@@ -1,7 +1,7 @@
 //! Vaults: backups in a partner city. See [decision 58](../../../../../docs/decisions/0058-a-vault-has-no-delete.md).
 //!
 //! ```text
-//!   home:     Vault ── due ─▶ a run of the backup target partner:CITY, which is added if it is missing ─▶ VaultRun
+//!   home:     Vault ─▶ the backup target partner:CITY, which is added if it is missing, and has the backups' status
 //!   partner:  HostedVault ─▶ that target's repositories, and the generations that release 0.3 sends
 //! ```
 
@@ -42,7 +42,8 @@ pub struct VaultSettings {
 pub struct Vault {
     pub settings: VaultSettings,
     pub added_at: Timestamp,
-    /// The Raft index of a pending backup request. Cleared when a backup run that started after the request ends.
+    /// The Raft index of the last request for a backup. This field, `last_backup` and `complete_at` count only while the vault
+    /// has no target.
     pub backup_request: Option<u64>,
     pub restore_request: Option<RestoreRequest>,
     pub last_backup: Option<VaultRun>,
@@ -142,7 +143,7 @@ pub enum VaultReport {
         subjects: Vec<Subject>,
         until: Timestamp,
     },
-    /// A backup has ended. `request` is the request that was open when the run started.
+    /// The target could not be added, or release 0.4 has ended a backup. `request` is the request that was open when the run started.
     BackedUp {
         request: Option<u64>,
         run: VaultRun,
@@ -174,8 +175,7 @@ impl VaultSettings {
         Self { every_s: target.every_s, keep_s, classes: target.classes.clone() }
     }
 
-    /// Returns the backup target settings `base` with these vault settings applied, clamped to a target's limits. If
-    /// the vault's interval is shorter than a target allows, the vault requests the additional runs itself.
+    /// Returns the backup target settings `base` with these vault settings applied, clamped to a target's limits.
     pub fn applied_to(&self, base: &TargetSettings) -> TargetSettings {
         let days = u16::try_from(self.keep_s.div_ceil(DAY_MS / 1000)).unwrap_or(u16::MAX);
         let is_unchanged = self.keep_s == Self::of_target(base).keep_s;

@@ -1,4 +1,5 @@
-//! Starts the backups and restores of vaults that are due, on the [node that runs them](scp_state::State::vault_runner).
+//! What a vault needs beside its backup target, on [one node](scp_state::State::vault_runner): it gets that target, and the backups of
+//! release 0.3 are restored and expire.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +16,7 @@ use scp_backend::vault::{Listing, VaultReply, VaultRequest};
 use scp_backup::vault::session::{Partner, Session, unexpected};
 use scp_model::{
     Actor, Command, Name, Rejection, ResourceKey, Subject, Timestamp,
-    backup::vault::{FAILURES_MAX, ReportVault, Vault, VaultFailure, VaultReport, VaultRun},
+    backup::vault::{FAILURES_MAX, ReportVault, VaultFailure, VaultReport, VaultRun},
     compliance::outside::CopyPlace,
     encryption::keys::KeyName,
     resource::Resource,
@@ -31,9 +32,9 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after a run whose result was not recorded, and between two queries about expired backups.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// The service that runs vault backups. Each partner has at most one run and one query for its expired
+/// The service of this city's vaults. Each partner has at most one run and one query for its expired
 /// backups at a time.
-pub struct VaultRuns {
+pub struct VaultService {
     backups: Backups,
     /// The vaults that have no backup target yet, and for which this process has already started a run.
     tried: BTreeSet<Name>,
@@ -41,30 +42,18 @@ pub struct VaultRuns {
     checks: BTreeMap<Name, AbortOnDropHandle<()>>,
 }
 
-impl VaultRuns {
+impl VaultService {
     pub fn new(backups: Backups) -> Self {
         Self { backups, tried: BTreeSet::new(), runs: BTreeMap::new(), checks: BTreeMap::new() }
     }
 }
 
-/// Whether a vault backup is due: by the vault's own schedule, or because its backup target has started a run
-/// whose result the vault must record. A rebuilt city makes no backup until its data is recovered.
-fn is_backup_due(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -> bool {
-    state.backups.lineage.recovery.is_none()
-        && (vault.is_backup_due(now) || has_new_turn(state, partner, vault, now))
-}
-
-/// Whether the vault's backup target has started a run since the vault's last run ended.
-pub(super) fn has_new_turn(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -> bool {
-    let Some((_, target)) = state.target_in(partner) else { return false };
-    vault.last_backup.as_ref().is_some_and(|last| target.turn(now) > last.ended_at)
-}
-
+/// Whether a vault needs its target. A rebuilt city adds none until its data is recovered.
 fn lacks_target(state: &State, partner: &Name) -> bool {
     state.backups.lineage.recovery.is_none() && state.target_in(partner).is_none()
 }
 
-impl Service for VaultRuns {
+impl Service for VaultService {
     const NAME: &str = "partner-backups";
 
     async fn reconcile(&mut self) -> anyhow::Result<()> {
@@ -84,9 +73,10 @@ impl Service for VaultRuns {
             if self.runs.contains_key(partner) {
                 continue;
             }
-            // A vault from before an upgrade has no backup target yet. Start a run immediately, which adds the target.
-            let is_first = lacks_target(&state, partner) && self.tried.insert(partner.clone());
-            if is_first || vault.restore_request.is_some() || is_backup_due(&state, partner, vault, now) {
+            // Try to add the target once in each process, then on request and whenever a backup is missed.
+            let needs_target = lacks_target(&state, partner)
+                && (self.tried.insert(partner.clone()) || vault.is_backup_due(now));
+            if needs_target || vault.restore_request.is_some() {
                 let task = tokio::spawn(Run::new(&self.backups, partner).execute());
                 self.runs.insert(partner.clone(), AbortOnDropHandle::new(task));
             }
@@ -111,7 +101,7 @@ impl Service for VaultRuns {
     }
 }
 
-/// A read-only connection to a vault, for one backup or restore.
+/// A read-only connection to a vault, for one run.
 #[derive(Clone)]
 pub(super) struct Link {
     vaults: Arc<Vaults>,
@@ -142,7 +132,7 @@ impl Partner for Link {
     }
 }
 
-/// One backup or restore.
+/// One restore, or one attempt to add the target.
 pub(super) struct Run {
     pub(super) backups: Backups,
     pub(super) link: Link,
@@ -192,14 +182,16 @@ impl Run {
         };
 
         self.result.started_at = self.now();
-        let state = self.state();
-        let partner = &self.link.partner;
-        let is_due = lacks_target(&state, partner) || is_backup_due(&state, partner, &vault, self.now());
         let ended = match vault.restore_request {
             Some(request) => self.restore(request.to).boxed().await,
-            None if is_due => self.back_up(&vault).boxed().await,
-            None => return Ok(()),
+            None if lacks_target(&self.state(), &self.link.partner) => self.add_target(&vault).boxed().await,
+            None => Ok(()),
         };
+
+        // A target has its own status. Only the failure to add it is recorded.
+        if vault.restore_request.is_none() && ended.is_ok() {
+            return Ok(());
+        }
 
         if let Err(error) = ended {
             self.result.failed += 1;
@@ -251,7 +243,7 @@ impl Run {
         match outcome {
             Ok(()) => self.result.objects += 1,
             Err(VaultError::Failed(why)) => {
-                tracing::warn!(%subject, why, partner = %self.link.partner, "a backup or restore has failed");
+                tracing::warn!(%subject, why, partner = %self.link.partner, "a restore has failed");
                 self.result.failed += 1;
                 if self.result.failures.len() < FAILURES_MAX {
                     self.result.failures.push(VaultFailure { subject: Some(subject), why });

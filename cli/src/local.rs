@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use bytes::Bytes;
 use scp_client::local::{
     LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalInit, LocalInitialised, LocalJoin, LocalJoined,
-    LocalLeft, LocalLocate, LocalRebuilt, LocalRecovered, LocalRecovery, LocalSetup, LocalStatus,
+    LocalLeft, LocalLocate, LocalRebuildOutcome, LocalRecovered, LocalRecovery, LocalSetup, LocalStatus,
     LocalUnlock, REQUIRE_ENCRYPTION,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -68,7 +68,7 @@ impl Local {
 
     /// Rebuilds a city from a backup. The request has no deadline, because `scpd` itself ends a step that
     /// makes no progress.
-    pub async fn rebuild(&self, body: reqwest::Body) -> Result<LocalRebuilt> {
+    pub async fn rebuild(&self, body: reqwest::Body) -> Result<LocalRebuildOutcome> {
         self.send(self.http.post("http://localhost/local/rebuild").body(body)).await
     }
 

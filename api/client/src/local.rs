@@ -7,7 +7,7 @@
 //! POST /local/init     LocalInit  -> LocalInitialised
 //! POST /local/backup   LocalBackup -> the encrypted file
 //! POST /local/begin-again  LocalBeginAgain in the first line, then a backup -> LocalBegunAgain
-//! POST /local/rebuild  LocalRebuild in the first line, then a partner's export, if any -> LocalRebuilt
+//! POST /local/rebuild  LocalRebuild in the first line, then a partner's export, if any -> LocalRebuildOutcome
 //! GET  /local/rebuild  the current step of that request, as a string
 //! POST /local/join     LocalJoin  -> LocalJoined
 //! POST /local/leave    {}         -> LocalLeft
@@ -19,7 +19,10 @@
 //! POST /local/unlock   LocalUnlock -> {}
 //! ```
 
+use std::fmt;
+
 use bytes::Bytes;
+use scp_model::CityId;
 use serde::{Deserialize, Serialize};
 
 use crate::v1::{BackupTargetAddress, Time};
@@ -141,9 +144,60 @@ pub struct LocalRebuild {
     /// If set, backups that the target received after this time, by its own clock, are ignored.
     pub as_of: Option<Time>,
     pub is_rehearsal: bool,
+    /// Allows the repair of a damaged index. The takeover of the targets is a request to the rebuilt city.
+    #[serde(default)]
+    pub is_original_lost: bool,
+    /// The city whose backups are used, if the target has several lines.
+    pub line: Option<CityId>,
     pub node_name: Option<String>,
     pub zone: Option<String>,
 }
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum LocalRebuildOutcome {
+    Rebuilt(Box<LocalRebuilt>),
+    /// Nothing was changed: the request has to name one of these lines.
+    Lines(LocalLines),
+}
+
+/// The cities that have continued one history in a target, the last to write first.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct LocalLines {
+    pub lines: Vec<LocalLine>,
+    /// The rebuild at which their common history ends.
+    pub parted_at: Option<Time>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct LocalLine {
+    pub city: CityId,
+    pub name: String,
+    /// Absent for a city that was never rebuilt.
+    pub rebuilt_at: Option<Time>,
+    pub last_backup_at: Time,
+}
+
+impl fmt::Display for LocalLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let origin =
+            self.rebuilt_at.map_or_else(|| "the original".to_owned(), |at| format!("rebuilt at {at}"));
+        write!(f, "{} ({}), {origin}, last backup at {}", self.name, self.city, self.last_backup_at)
+    }
+}
+
+impl fmt::Display for LocalLines {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the target has {} lines of backups", self.lines.len())?;
+        if let Some(at) = self.parted_at {
+            write!(f, ", which parted at {at}")?;
+        }
+        let lines: Vec<String> = self.lines.iter().map(ToString::to_string).collect();
+        write!(f, ": {}", lines.join("; "))
+    }
+}
+
+impl std::error::Error for LocalLines {}
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LocalRebuilt {

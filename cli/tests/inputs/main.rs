@@ -214,6 +214,11 @@ fn every_listed_point_can_be_restored() {
 }
 
 #[test]
+fn a_trial_city_writes_nothing_to_the_target_of_its_original() {
+    play(&Options { count: if is_slow() { 4 } else { 3 }, libvirt: true }, &["lines"]);
+}
+
+#[test]
 fn a_city_is_rebuilt_from_the_backups_of_the_last_release() {
     play(&Options { count: 1, libvirt: true }, &["released-backup"]);
 }

@@ -37,6 +37,6 @@ print(functools.reduce(dict.get, sys.argv[1:], json.load(sys.stdin)["vaults"][0]
 # succeed NAME OPTIONS…: restores agueda's state on this server, and gives it the vault of the lost city.
 succeed() {
     in_partner backup vault export agueda "$1.backup" "${@:2}" && in_partner federate leave agueda --yes && hurry_backups && boot &&
-        scpctl init --from-backup "$1.backup" --recovery-code-file code.txt && sign_treaty "$1" &&
+        scpctl init --from-backup "$1.backup" --recovery-code-file code.txt --original-is-lost && sign_treaty "$1" &&
         in_partner backup vault host agueda --quota 1GiB
 }

@@ -6,6 +6,7 @@
 //! | `items` | what a project consists of |
 //! | `due` | which backups and which maintenance are due |
 //! | `expiry` | which backups expire |
+//! | `lines` | which city may write to a target, and whose backups are this city's history |
 //! | `points` | which backups a restore uses |
 //! | `proofs` | which services get a test restore |
 //! | `recovery` | which backup each lost object returns to |
@@ -13,6 +14,7 @@
 mod due;
 mod expiry;
 mod items;
+mod lines;
 mod points;
 mod proofs;
 mod recovery;
@@ -209,6 +211,7 @@ impl State {
             None => Some(message::unknown_target(target)),
             Some(_) if self.backups.lineage.is_rehearsal => Some(message::city_is_rehearsal()),
             Some(known) if known.settings.is_paused => Some(message::target_paused(target)),
+            Some(_) if self.awaits_takeover(target) => Some(message::takeover_pending(target)),
             Some(_) => self.backups.lineage.recovery.as_ref().map(message::recovery_pending),
         }
     }
@@ -271,7 +274,7 @@ impl State {
 
     /// Why nothing is deleted from a target now.
     pub fn deletion_hold(&self, target: &Name) -> Option<Message> {
-        self.backup_hold(target).or_else(|| self.restore_hold(target))
+        self.backup_hold(target).or_else(|| self.sharing_hold(target)).or_else(|| self.restore_hold(target))
     }
 
     pub(crate) fn restore_hold(&self, target: &Name) -> Option<Message> {

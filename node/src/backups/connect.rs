@@ -264,11 +264,11 @@ impl Backups {
         self.await_key(None).await?;
         let workspace = self.workspace().await.context("the server cannot create its backup cache")?;
 
-        // A recovery rehearsal must not undelete files, so it reads the bucket's version history, which
-        // includes deleted files.
-        let is_rehearsal = self.state().backups.lineage.is_rehearsal;
+        // A city whose original may be alive must not undelete files, so it reads the bucket's version history,
+        // which includes deleted files.
+        let is_borrowed = self.state().borrows_location(location);
         if let TargetLocation::Partner { city } = location {
-            let view = if is_rehearsal { View::History { to: None } } else { View::Current };
+            let view = if is_borrowed { View::History { to: None } } else { View::Current };
             let storage = self.vaults.partner_storage(city.clone(), view, move |state, _, now| {
                 Some(state.bars_from_target(sends_to.as_ref()?, now)?.english())
             });
@@ -277,7 +277,7 @@ impl Backups {
         }
 
         let credentials = self.credentials(sealed)?;
-        if is_rehearsal && matches!(location, TargetLocation::S3 { .. }) {
+        if is_borrowed && matches!(location, TargetLocation::S3 { .. }) {
             let history = Bucket::new(location, &credentials)?.history(None);
             return Connection::relayed(history, workspace).await;
         }

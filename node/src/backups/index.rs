@@ -33,6 +33,18 @@ pub(super) fn is_own(state: &State, snapshot: &Snapshot) -> bool {
 
 impl Job {
     pub(super) async fn index(&self) -> Result<()> {
+        // A listing from before a takeover has not removed the original's locks, so it must not count as the first one after it.
+        let awaits_takeover = || self.backups.state().awaits_takeover(&self.key.target);
+        if awaits_takeover() {
+            let listed = Box::pin(self.index_once()).await;
+            if awaits_takeover() {
+                return listed;
+            }
+        }
+        Box::pin(self.index_once()).await
+    }
+
+    async fn index_once(&self) -> Result<()> {
         Box::pin(self.undelete()).await?;
         if !self.has_key() {
             return Ok(());
@@ -53,6 +65,7 @@ impl Job {
         let state = self.backups.state();
         let known = state.backups.repositories.get(&self.key).cloned().unwrap_or_default();
         let listing = open.connection.run(open.repository.snapshots()).await?;
+        self.report_other_lines(&listing.snapshots).await?;
         let present: BTreeSet<Digest> = match listing.clone().all() {
             // Leave corrupt snapshot files to the repository check.
             Err(Error::Damaged(why)) => {

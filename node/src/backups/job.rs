@@ -51,6 +51,8 @@ pub(super) enum Work {
     /// Sets S3 object locks on all new objects of a bucket.
     Lock,
     ExtendLocks,
+    /// Looks for backups that another city has made.
+    Watch,
 }
 
 impl Work {
@@ -79,6 +81,10 @@ impl Work {
             (Self::Forget, repository.is_some_and(|repository| !repository.expired.is_empty())),
             (Self::Backups, !state.backups_due_in(key, now).is_empty()),
             (Self::Logs, repository.is_some() && key.project.is_some()),
+            (
+                Self::Watch,
+                key.project.is_none() && repository.is_some_and(|repository| !repository.catalog.is_empty()),
+            ),
         ];
         let others_due = others.into_iter().filter(|(_, is_due)| *is_due).map(|(work, _)| work);
         tasks.chain(others_due).collect()
@@ -90,10 +96,11 @@ impl Work {
         let is_open = match self {
             Self::Lock => {
                 let is_bucket = matches!(target.access.location, TargetLocation::S3 { .. });
-                return is_bucket && !target.settings.is_paused && target.is_reached_by(me);
+                return is_bucket && state.may_write_to(&key.target) && target.is_reached_by(me);
             }
             Self::Index => true,
-            Self::Remove | Self::ExtendLocks => !target.settings.is_paused,
+            Self::Remove | Self::ExtendLocks => state.may_write_to(&key.target),
+            Self::Watch => state.notes_other_lines() && !target.settings.is_paused,
             Self::Expire | Self::Forget | Self::Repair | Self::Prune | Self::Check => {
                 state.deletion_hold(&key.target).is_none()
             }
@@ -109,10 +116,10 @@ impl Work {
         // with the catalog could misjudge a snapshot that another job is about to report or replace.
         let is_exclusive =
             |work| matches!(work, Self::Remove | Self::Index | Self::Forget | Self::Repair | Self::Prune);
-        let uses_restic = |work| !matches!(work, Self::Expire | Self::Lock | Self::ExtendLocks);
+        let takes_lock = |work| !matches!(work, Self::Expire | Self::Lock | Self::ExtendLocks | Self::Watch);
         self == running
             || (self, running) == (Self::Check, Self::Backups)
-            || (uses_restic(self) && uses_restic(running) && (is_exclusive(self) || is_exclusive(running)))
+            || (takes_lock(self) && takes_lock(running) && (is_exclusive(self) || is_exclusive(running)))
     }
 
     /// Maximum concurrent jobs for the projects of one target on one node. Each restic holds its repository's
@@ -121,7 +128,7 @@ impl Work {
         match self {
             Self::Remove | Self::Repair | Self::Prune | Self::Check | Self::Lock | Self::ExtendLocks => 1,
             Self::Index | Self::Forget | Self::Backups => 2,
-            Self::Expire | Self::Logs => 4,
+            Self::Expire | Self::Logs | Self::Watch => 4,
         }
     }
 
@@ -129,6 +136,7 @@ impl Work {
     pub(super) fn interval(self) -> Duration {
         match self {
             Self::Expire | Self::Logs | Self::Lock => SHIPMENT_INTERVAL,
+            Self::Watch => 2 * SHIPMENT_INTERVAL,
             // Each upload of a database's log makes the previous snapshot obsolete. Let several accumulate
             // for one `restic forget`.
             Self::Forget => 12 * SHIPMENT_INTERVAL,
@@ -201,6 +209,7 @@ impl Job {
             Work::Backups => self.back_up().boxed(),
             Work::Logs => self.ship_logs().boxed(),
             Work::Lock => self.lock_objects().boxed(),
+            Work::Watch => self.watch().boxed(),
             Work::ExtendLocks => self.task(RepositoryTask::ExtendLocks, self.extend_locks().boxed()).boxed(),
         };
 

@@ -3,7 +3,7 @@
 //! ```text
 //! service ─┬─ for each target:      probe
 //!          └─ for each repository:  job ─┬─ run ── volumes, databases, city
-//!                                        └─ index, maintain
+//!                                        └─ index, lines, maintain
 //! ```
 
 pub mod about;
@@ -13,6 +13,7 @@ mod databases;
 pub mod files;
 mod index;
 pub(crate) mod job;
+mod lines;
 mod maintain;
 mod probe;
 pub mod reader;

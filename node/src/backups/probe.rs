@@ -209,11 +209,12 @@ impl TargetHandle {
     }
 
     /// Makes one probe attempt, and returns how well the target protects backups against loss. That is `None`
-    /// for a target that is paused or needed by a pending recovery, because such a target is only read.
+    /// for a target that is paused, left to the original city or needed by a pending recovery, because such a target is only read.
     async fn attempt(&self, settings: &TargetSettings) -> Result<Option<TargetProtection>> {
+        let is_borrowed = self.backups.state().awaits_takeover(&self.name);
         let (connection, target) = self.backups.connect(&self.name).await?;
         revive_identity(&self.backups, &self.name, &connection).boxed().await?;
-        if settings.is_paused || self.is_awaited() {
+        if settings.is_paused || is_borrowed || self.is_awaited() {
             let found = connection.run(Target::discover(connection.access.clone())).await?;
             ensure!(found.id() == target.id(), Error::Replaced);
             return Ok(None);

@@ -105,7 +105,7 @@ async fn revive(connection: &Connection, repository: RepositoryName) -> engine::
 }
 
 /// Undeletes the target's `recovery` repository, by which the target is identified. Does so only if an
-/// undelete was requested, or if no server of a rebuilt city has reached the target yet.
+/// undelete was requested, or if a rebuilt city has yet to list the target as its owner.
 pub(super) async fn revive_identity(
     backups: &Backups,
     name: &Name,
@@ -113,20 +113,15 @@ pub(super) async fn revive_identity(
 ) -> engine::Result<()> {
     let state = backups.state();
     let key = RepositoryKey { target: name.clone(), project: None };
-    let is_first = state.is_inherited(&key) && state.backup_worker(&key, backups.now()).is_none();
-    if may_write(&state, &key) && (is_first || state.awaits_revival(&key)) {
+    if state.may_write_to(name) && (state.is_inherited(&key) || state.awaits_revival(&key)) {
         revive(connection, RepositoryName::Recovery).await?;
     }
     Ok(())
 }
 
-fn may_write(state: &State, key: &RepositoryKey) -> bool {
-    state.backups.targets.get(&key.target).is_some_and(|target| !target.settings.is_paused)
-}
-
 impl Job {
     /// In a rebuilt city, prepares a repository that the lost city wrote for its first listing: undeletes its
-    /// files and breaks its restic locks. Does nothing for other repositories.
+    /// files and breaks its restic locks, once that city is declared dead. Does nothing for other repositories.
     pub(super) async fn take_over(&self) -> Result<()> {
         let state = self.backups.state();
         let key = &self.key;
@@ -140,7 +135,7 @@ impl Job {
             all.push(self.backups.open(key, directory).await?);
         }
 
-        if may_write(&state, key) {
+        if state.may_write_to(&key.target) {
             for open in &all {
                 let is_revived = revive(&open.connection, open.repository.name()).await?;
                 let repair = async {

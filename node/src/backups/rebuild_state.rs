@@ -3,13 +3,13 @@
 //! ```text
 //! recovery code ─▶ `recovery`: the password of `city` ─▶ `city`: the state ─▶ the keys of all projects
 //! ```
-//! Nothing is written to the target, except to replace a damaged index. A bucket is read through its history, which includes what an intruder has deleted.
+//! Nothing is written to the target, except to replace a damaged index of a city that is declared lost. A bucket is read through its history, which includes what an intruder has deleted.
 
 use std::{path::Path, pin::Pin};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use scp_backup::{
-    engine::{self, Backup, Error, Listing, Reader, Repository, SealedBlob, Target, Workspace},
+    engine::{self, Backup, Error, Listing, Reader, Repository, SealedBlob, Snapshot, Target, Workspace},
     partner::export,
     rest::RepositoryName,
     s3::Bucket,
@@ -22,7 +22,7 @@ use scp_client::{
 };
 use scp_keys::Custody;
 use scp_model::{
-    Digest, Name, Timestamp,
+    CityId, Digest, Name, Timestamp,
     backup::target::{TargetAccess, TargetCredentials, TargetLocation, TargetProtection},
     encryption::{keys::Wrapped, secret::key_of},
 };
@@ -33,6 +33,7 @@ use tokio_util::io::SyncIoBridge;
 use super::{
     about::{AUDIT, About, STATE, city_of},
     connect::Connection,
+    lines::{self, WritingCity},
 };
 use crate::{
     consensus::backup::{self, BadBackup},
@@ -103,8 +104,8 @@ pub async fn read(
         Connection::direct(&location, &credentials, &workspace)?
     };
 
-    // An export is a temporary copy. A bucket's history is read-only, and a rehearsal must not touch the living city's target.
-    let may_repair = request.address.is_none() || (!request.is_rehearsal && !is_bucket);
+    // An export is a temporary copy. A bucket's history is read-only, and a living city's target must not be touched.
+    let may_repair = request.address.is_none() || (request.is_original_lost && !is_bucket);
     let mut search = Search { daemon, connection, code, to: request.to, may_repair, warnings: Vec::new() };
     search.report_step("Opening the backups".into());
 
@@ -116,7 +117,7 @@ pub async fn read(
     let target = search.connection.run(Target::discover(search.connection.access.clone())).await;
     let target = target.map_err(|error| dated(error.into()))?;
     let (repository, listing) = search.open_city(&target).await.map_err(dated)?;
-    let (mut state, backup, snapshot) = search.newest_state(&repository, listing).await?;
+    let (mut state, backup, snapshot) = search.newest_state(&repository, listing, request.line).await?;
 
     let identity = target.id().to_string();
     let known = state.backups.targets.iter().find(|(_, target)| target.access.identity == identity);
@@ -261,6 +262,7 @@ impl Search<'_> {
         &mut self,
         repository: &Repository,
         listing: Listing,
+        line: Option<CityId>,
     ) -> Result<(State, Backup, Digest)> {
         let Listing { mut snapshots, unreadable } = listing;
         if let Some(why) = unreadable {
@@ -281,6 +283,11 @@ impl Search<'_> {
         }
 
         let reader = self.open_reader(repository).await?;
+        let cities = self.cities(&reader, &snapshots).await?;
+        if let Some(chosen) = lines::choose(&cities, line)? {
+            snapshots.retain(|snapshot| chosen.includes(snapshot));
+        }
+
         let mut other_code: Option<String> = None;
         while let Some(snapshot) = snapshots.pop() {
             let at = Time(snapshot.time);
@@ -316,6 +323,32 @@ impl Search<'_> {
         bail!(other_code.unwrap_or(format!("the target has no intact backup of the city's state{damage}")))
     }
 
+    /// The cities that have an intact backup of their state among `snapshots`, the last to write first.
+    async fn cities(&self, reader: &Reader, snapshots: &[Snapshot]) -> Result<Vec<WritingCity>> {
+        let mut cities = Vec::<WritingCity>::new();
+        for snapshot in snapshots.iter().rev() {
+            let Some(id) = city_of(snapshot) else { continue };
+            if cities.iter().any(|city| city.id == id) {
+                continue;
+            }
+
+            let (state, _) = match self.connection.run(read_state(reader, snapshot.id)).await {
+                Err(error) if is_damage(&error) => continue,
+                read => read?,
+            };
+
+            let name = state.city.as_ref().context("the backup has no city")?.name.clone();
+            let last = snapshots.iter().rfind(|other| city_of(other) == Some(id)).unwrap_or(snapshot);
+            cities.push(WritingCity {
+                id,
+                name,
+                last_at: last.time,
+                ancestors: state.backups.lineage.ancestors.clone(),
+            });
+        }
+        Ok(cities)
+    }
+
     /// Opens the repository for reading. One damaged index file would make all of its backups unreadable.
     async fn open_reader(&mut self, repository: &Repository) -> Result<Reader> {
         match self.connection.run(repository.reader()).await {
@@ -324,6 +357,11 @@ impl Search<'_> {
                 self.warnings.push(format!("the index of the city's backups was rebuilt: {why}"));
                 self.connection.run(repository.refresh_index()).await?;
                 Ok(self.connection.run(repository.reader()).await?)
+            }
+            Err(error @ Error::Damaged(_)) => {
+                bail!(
+                    "{error}. In a folder or over SFTP, --original-is-lost allows the repair of a damaged index"
+                )
             }
             reader => Ok(reader?),
         }

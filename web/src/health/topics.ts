@@ -40,6 +40,7 @@ export const TOPICS: [code: RegExp, title: Label, section: string, route?: strin
   [/^image_/, STORAGE, "vms/images", "images"],
   [/^(iscsi_|replicas_on_one_san)/, STORAGE, "iscsi"],
   [/^(partner_backup|hosted_vault)/, BACKUPS, "partner-backups", "backups"],
+  [/^backup_(takeover_pending|target_shared)/, BACKUPS, "restores/two-cities-and-one-target", "backups"],
   [/^backups?_/, BACKUPS, "backups/checking-it", "backups"],
   [/^vm_/, "A VM needs attention", "vms", "vms"],
   [/^any_login/, APP, "database-logins/bindings-of-release-04", "apps"],

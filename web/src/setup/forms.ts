@@ -64,12 +64,17 @@ function restore(): SetupForm {
       ),
       to: moment(t("Moment, in your time zone")),
       as_of: { ...moment(t("After a break-in: ignore what was stored after")), when: (it) => it.kind === "s3" },
+      line: advanced({
+        label: t("If several cities have used the target: the id of the one to restore"),
+        optional: true,
+      }),
     },
     action: (it) => ({
       restore: {
         address: addressOf(urlOf(it as Parameters<typeof urlOf>[0]), it as Parameters<typeof addressOf>[1]),
         recovery_code: it.recovery_code,
         is_rehearsal: !!it.rehearsal,
+        line: it.line || null,
         to: fromLocalInput(it.to ?? "") || null,
         as_of: fromLocalInput(it.as_of ?? "") || null,
         ...names(it),

@@ -55,6 +55,9 @@ routes! {
     end_recovery(name: &str = "the target's name"): post "/v1/backup-targets/{name}/end-recovery"
         => 200: BackupTarget, fn end_recovery();
 
+    /// Declare dead the original of a rebuilt city, and any other city that has written to a target. Backups and their expiry resume in all targets.
+    take_over_targets(): post "/v1/backups/take-over" => 200: BackupTargetList, fn take_over_targets();
+
     /// The password with which restic reads a target. Each request is an entry of the audit log.
     reveal_backup_password(name: &str = "the target's name"): post "/v1/backup-targets/{name}/password"
         => 200: BackupPassword, fn backup_password();

@@ -163,6 +163,7 @@ fn backup_targets() -> OpenApiRouter<Server> {
         .routes(route!(run_backup_target, backup_target::run_backup_target))
         .routes(route!(undelete_backups, backup_target::undelete_backups))
         .routes(route!(end_recovery, backup_target::end_recovery))
+        .routes(route!(take_over_targets, backup_target::take_over_targets))
         .routes(route!(start_recovery, backup_target::recovery::start_recovery))
         .routes(route!(report_ready, backup_target::recovery::report_ready))
         .routes(route!(reveal_backup_password, backup_target::reveal_backup_password))

@@ -149,6 +149,7 @@ scp_model::catalogue! {
     would_lose_member(object, vm) = "{object} sends no more connections to {vm}";
     would_lose_all_members(object) = "{object} has no running VM left";
 
+    would_take_over(object) = "this city writes to {object}, and deletes expired backups there, also those that another city may need";
     would_end_backups(object) = "no more backups are sent to {object}";
     would_delete_backups(object, target, count) = "backups of {object} in target {target} that are deleted for good: {count}";
     would_keep_backups(object, target) = "the backups of {object} stay in target {target} until they expire";

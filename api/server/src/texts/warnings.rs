@@ -61,6 +61,8 @@ scp_model::catalogue! {
     find_out_who_deleted_them_see() = "Find out who deleted them. See what is left";
     test_repeated_daily_see_backups() = "The test is repeated daily. See the backups";
     restore_what_lost() = "Restore what is lost";
+    if_original_is_lost() = "If this is a trial, switch it off. If the original is lost for good";
+    switch_off_one_city_then() = "Switch off for good the city that is not the real one. Then, in the real one";
     to_go_on_without() = "To go on without it";
     restore_all_lost_with_settings() = "Restore all that is lost, with its settings";
     deleted_project_can_no_longer(project) = "the deleted project {project} can no longer be restored from this target, even if it is added again";

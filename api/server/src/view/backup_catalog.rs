@@ -59,7 +59,7 @@ pub(crate) fn services(
         let mut restore_points = Vec::new();
         if wanted.is_some() {
             let points = histories.iter().flat_map(|history| history.points(object.subject));
-            restore_points = points.map(|stored| point(&stored)).collect();
+            restore_points = points.map(|stored| point(state, &stored)).collect();
             restore_points.sort_by_key(|point| Reverse(point.at));
         }
 
@@ -93,7 +93,7 @@ fn service(
         project: project.clone(),
         deleted: state.saved_object(subject).is_none(),
         in_trash: state.trashed(subject).is_some(),
-        last_backup: last.as_ref().map(point),
+        last_backup: last.as_ref().map(|last| point(state, last)),
         failure: failure.map(|failure| failure.why.clone()),
         proven_at: proof.map(|proof| proof.at.into()),
         proof_duration_ms: proof.map(|proof| proof.duration_ms),
@@ -102,12 +102,13 @@ fn service(
     }
 }
 
-fn point(point: &RestorePoint<'_>) -> v1::RestorePoint {
+fn point(state: &State, point: &RestorePoint<'_>) -> v1::RestorePoint {
     let entries = || point.used.iter().copied().chain([point.entry]);
     v1::RestorePoint {
         at: point.at.into(),
         from: point.entry.backup.chain.as_ref().map(|chain| chain.from.into()),
         target: point.repository.target.to_string(),
+        other_line: state.other_line_of(&point.entry.backup, point.at).map(|city| city.to_string()),
         snapshot: point.entry.snapshot.to_string(),
         size_bytes: entries().map(|entry| entry.backup.size_bytes).sum(),
         data_bytes: entries().map(|entry| entry.backup.data_bytes).sum(),

@@ -32,6 +32,7 @@ use crate::{health::duration_ms, texts, v1};
 const FIRST_REACH_MS: u64 = 10 * MINUTE_MS;
 /// How long to warn that backups have vanished from a target. It is long enough for the warning to be seen after a weekend.
 const VANISHED_SHOWN_MS: u64 = 4 * DAY_MS;
+const TAKE_OVER: &str = "scpctl backup target take-over";
 
 pub(crate) fn title(state: &State, subject: Subject, names: Names) -> String {
     match (subject, state.saved_object(subject)) {
@@ -70,6 +71,12 @@ pub(crate) fn target(
         Some(v1::BackupTargetServer { node: node_reference(state, node.id), error })
     });
 
+    let other_lines = state.other_lines(name).map(|(city, line)| v1::BackupLine {
+        city: city.to_string(),
+        last_backup_at: line.last_at.into(),
+        dead: line.is_dead,
+    });
+
     let left_out = state.left_out_of_target(name, now).into_iter();
     let city = state.backup_history(&view.city()).and_then(|history| history.point(Subject::City, None));
     let (deleting, removal_losses) = view.removal();
@@ -92,6 +99,8 @@ pub(crate) fn target(
         keep: settings.retention.to_string(),
         paused: settings.is_paused,
         hold: view.hold().map(|hold| hold.english()),
+        awaits_takeover: state.awaits_takeover(name) && !state.backups.lineage.is_rehearsal,
+        other_lines: other_lines.collect(),
         servers: servers.collect(),
         left_out: left_out
             .map(|(id, why)| v1::LeftOutProject { project: project_reference(state, id), why: why.english() })
@@ -241,12 +250,16 @@ impl TargetView<'_> {
         let show = operation_texts::see_state().colon(&format!("scpctl backup target show {name}"));
         let again = texts::fix_then().colon(&format!("scpctl backup target run {name} --wait"));
 
-        if self.state.backups.lineage.recovery.is_none()
+        let lineage = &self.state.backups.lineage;
+        let is_borrowed = self.state.awaits_takeover(name) && !lineage.is_rehearsal;
+        if lineage.recovery.is_none()
+            && !is_borrowed
             && let Some(hold) = self.hold()
         {
             out.add_coded("backup_target_stopped", &hold, &show).about(name);
         }
 
+        self.warn_of_other_lines(out);
         self.warn_of_reach(&again, out);
         if let TargetProtection::OwnDisk { device } = &self.target.access.protection {
             let remedy = texts::use_nas_usb_disk_or().colon(&"scpctl backup target add --help");
@@ -278,6 +291,20 @@ impl TargetView<'_> {
         }
         own.list.sort_by_key(|warning| warning.severity != v1::Severity::Critical);
         out.list.extend(own.list.into_iter().take(WARNINGS_EACH));
+    }
+
+    fn warn_of_other_lines(&self, out: &mut Warnings) {
+        if !self.state.notes_other_lines() {
+            return;
+        }
+
+        let name = self.name;
+        for (city, _) in self.state.other_lines(name).filter(|(_, line)| !line.is_dead) {
+            let remedy = texts::switch_off_one_city_then().colon(&TAKE_OVER);
+            out.add_coded("backup_target_shared", &message::target_shared(city, name), remedy)
+                .about(format!("{name}:{city}"))
+                .critical();
+        }
     }
 
     /// Warns if no server can reach the backup target. A single server with access is enough, because a
@@ -384,6 +411,11 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Naming<'_>, out: &mut W
         out.add_coded("recovery_pending", &message::recovery_pending(target), &remedy);
     }
 
+    if state.awaits_any_takeover() && !state.backups.lineage.is_rehearsal {
+        let remedy = texts::if_original_is_lost().colon(&TAKE_OVER);
+        out.add_coded("backup_takeover_pending", &message::original_may_live(), remedy).critical();
+    }
+
     for (name, target) in targets {
         TargetView { state, name, target, items: state.backup_standings(name, now), names, now }.warn(out);
     }
@@ -422,6 +454,7 @@ pub(super) fn change_verb(change: &TargetChange) -> &'static str {
         TargetChange::RevealPassword => "read the backup password of",
         TargetChange::ServerReady(_) => "report a server ready for the recovery of",
         TargetChange::EndRecovery => "end the recovery of",
+        TargetChange::TakeOver => "take over the backup targets of",
     }
 }
 
@@ -430,6 +463,7 @@ pub(super) fn report_verb(report: &TargetReport) -> &'static str {
 
     let report = match report {
         TargetReport::Reach(_) | TargetReport::Protection(_) | TargetReport::Locks(_) => return ROUTINE,
+        TargetReport::OtherLines(_) => return "report backups of another city in a target of",
         TargetReport::Repository(_, report) => report,
     };
     match report {
@@ -451,6 +485,10 @@ pub(super) fn report_verb(report: &TargetReport) -> &'static str {
 }
 
 pub(super) fn changes(command: &ChangeTarget) -> Vec<String> {
+    if command.change == TargetChange::TakeOver {
+        return Vec::new();
+    }
+
     let mut all = vec![format!("target = {}", command.target)];
     if let TargetChange::Add(setup) | TargetChange::Change(setup) = &command.change {
         let settings = &setup.settings;

@@ -304,8 +304,7 @@ fn left_outside(
             ..remaining(kind, &copy.name, place(copy), "until its locks end; the recovery code opens it")
         }),
         CopyPlace::Target { .. } if let Some(key) = state.repository_of_copy(number) => {
-            let is_writable =
-                state.backups.targets.get(&key.target).is_some_and(|target| !target.settings.is_paused);
+            let is_writable = state.may_write_to(&key.target);
             let until = "until a server that can write to the target has removed it; the project's key stays until then";
             Some(RemainingData {
                 in_progress: is_writable && state.backup_worker(key, state.time).is_some(),

@@ -184,7 +184,10 @@ fn point_rows(points: &[SavedPoint]) -> String {
             point.kind.clone(),
             point.object.name.clone(),
             projects.of(&point.project),
-            point.place.clone(),
+            match &point.other_line {
+                Some(city) => format!("{} (other line: {city})", point.place),
+                None => point.place.clone(),
+            },
             point.size_bytes.map(bytes).unwrap_or_default(),
             restic_id.chars().take(12).collect(),
             point.consistency.map(snapshot::consistency).unwrap_or_default().to_owned(),

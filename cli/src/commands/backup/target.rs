@@ -60,6 +60,14 @@ pub enum Command {
         #[arg(long)]
         undelete: bool,
     },
+    /// Declare that no other city uses the targets any more, such as the original of a rebuilt city
+    ///
+    /// A rebuilt city makes no backups in its original's targets before this, and no backups expire in a target that two cities use.
+    TakeOver {
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Stop using a target; its backups stay where they are
     #[command(visible_aliases = ["rm", "delete"])]
     Remove {
@@ -157,6 +165,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 client.run_backup_target(name).await?
             };
             app.out.data(&finish(target, app).await?, show)
+        }
+        Command::TakeOver { yes } => {
+            let question = "Is every other city that has used these targets lost or switched off for good?";
+            let list =
+                app.confirm_change(question, *yes, async |client| client.take_over_targets().await).await?;
+            app.out.data(&list, rows)
         }
         Command::Remove { name, yes, force } => {
             let BackupTarget { url, deleting, .. } = client.get_backup_target(name).await?;
@@ -377,6 +391,14 @@ fn details(target: &BackupTarget) -> Vec<(&'static str, String)> {
 
     rows.extend(target.directory.clone().map(|directory| ("directory", directory)));
     rows.extend(target.host_keys.iter().map(|key| ("host key", key.clone())));
+
+    for line in &target.other_lines {
+        let dead = if line.dead { ", declared dead" } else { "" };
+        rows.push((
+            "other line",
+            format!("city {}, last backup at {}{dead}", line.city, line.last_backup_at),
+        ));
+    }
 
     for server in &target.servers {
         rows.push((

@@ -7,6 +7,9 @@ use scp_client::{
 
 use crate::{app::App, commands::operation, error::Result, moment::moment};
 
+pub(crate) const NO_BACKUPS: &str = "warning: this city makes no backups, because its original may still use the targets. \
+                                     If the original is lost for good: scpctl backup target take-over";
+
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Restore the newest backups made by this time [default: the time chosen for the city's rebuild, or no limit]
@@ -28,9 +31,17 @@ pub(super) async fn run(args: &Args, app: &App) -> Result<()> {
     }
 
     let ended = operation::follow_through_outages(started, app).await?;
+    if awaits_takeover(app.client().await?).await {
+        app.out.talk(NO_BACKUPS);
+    }
     app.out.data(&ended, |ended| {
         format!("The recovery of {} is complete, and the restored services answer.\n", ended.name)
     })
+}
+
+pub(crate) async fn awaits_takeover(client: &Client) -> bool {
+    let targets = client.list_backup_targets().await;
+    targets.is_ok_and(|list| list.items.iter().any(|target| target.awaits_takeover))
 }
 
 async fn has_target(app: &App) -> bool {

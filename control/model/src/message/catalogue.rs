@@ -150,6 +150,7 @@ crate::catalogue! {
     send_backups(classes, target, url, every_s, keep) =
         "back up {classes} data to the target {target} at {url} every {every_s} s, keeping {keep}";
     declare_target_country(country) = "declare that the target is in {country}";
+    take_over_targets() = "declare dead every other city that has used the backup targets, and write and delete there as the only one";
     stop_backups(target) = "stop the backups to {target}";
     restore_deleted_project(name, id) = "restore data of the deleted project {name} ({id})";
     reveal_backup_password(target) = "read the password of all backups in {target}";
@@ -171,6 +172,9 @@ crate::catalogue! {
     recovery_pending(target) = "no backups are made or deleted until the city's recovery from {target} has ended";
     target_retains_nothing(target) = "{target} does not retain deleted backups; only S3 and partner cities do";
     city_is_rehearsal() = "this city is the rehearsal of a recovery, and only reads its backup targets";
+    original_may_live() = "this city was rebuilt, and makes no backups in the targets of its original, which may still use them";
+    takeover_pending(target) = "{target} is left to the city from which this one was rebuilt. If that city is lost for good: scpctl backup target take-over";
+    target_shared(city, target) = "another city ({city}) also makes backups in {target}, so none is deleted there";
     target_in_use(operation) = "a restore is reading the target: scpctl operation wait {operation}";
     still_backed_up(name) = "{name} still exists, and only the backups of deleted objects can be forgotten";
     repository_changed() = "the repository has another worker or another status";

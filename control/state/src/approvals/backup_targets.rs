@@ -30,6 +30,7 @@ impl State {
         let guarded = match &command.change {
             TargetChange::Add(setup) | TargetChange::Change(setup) => self.changed_target(name, setup),
             TargetChange::Remove => Some((Guarded::DeleteBackups, vec![message::stop_backups(name)])),
+            TargetChange::TakeOver => Some((Guarded::DeleteBackups, vec![message::take_over_targets()])),
             TargetChange::RevealPassword => {
                 Some((Guarded::Grant, vec![message::reveal_backup_password(name)]))
             }

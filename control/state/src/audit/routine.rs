@@ -28,7 +28,7 @@ pub(crate) fn is_routine(proposal: &Proposal) -> bool {
         }
         (Actor::Node(_), Command::ReportTarget(target)) => match &target.report {
             TargetReport::Reach(_) | TargetReport::Locks(_) => true,
-            TargetReport::Protection(_) => false,
+            TargetReport::Protection(_) | TargetReport::OtherLines(_) => false,
             TargetReport::Repository(_, report) => !matches!(
                 report,
                 RepositoryReport::Claim

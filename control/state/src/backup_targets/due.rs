@@ -277,7 +277,7 @@ impl State {
     /// The maintenance that a repository's worker has to do, in this order.
     pub fn backup_tasks_due(&self, key: &RepositoryKey, now: Timestamp) -> Vec<RepositoryTask> {
         let Some(target) = self.backups.targets.get(&key.target) else { return Vec::new() };
-        let is_writable = !target.settings.is_paused;
+        let is_writable = self.may_write_to(&key.target);
 
         let Some(repository) = self.backups.repositories.get(key) else {
             // A repository normally gets its record when a node claims it for the first backup. While backups

@@ -6,6 +6,7 @@
 //!   retention, and neither a pause nor a wrong clock shortens it.
 //! - A retained backup keeps the database chains, shares and project settings that its restore needs.
 //! - The last backup that has an image stays as long as the image, which may be lost or unreadable.
+//! - The backups of another line neither expire nor displace this city's.
 //! - In a damaged repository, only snapshots that have lacked data for a week expire, and never the last backup of a lost object.
 
 use std::collections::BTreeSet;
@@ -29,7 +30,9 @@ fn retained<'a>(
     let mut seen_chains = BTreeSet::new();
     let mut own = Vec::new();
     let newest_first = history.entries(item).iter().rev().copied();
-    for entry in newest_first.filter(|entry| entry.backup.item.subject == item) {
+    let on_own_line =
+        newest_first.filter(|entry| history.state.is_on_own_line(entry.backup.city, entry.backup.at));
+    for entry in on_own_line.filter(|entry| entry.backup.item.subject == item) {
         let is_newest_of_chain = match &entry.backup.chain {
             Some(chain) => seen_chains.insert((entry.backup.city, chain.started_at, chain.from)),
             None => true,
@@ -139,12 +142,8 @@ impl State {
 
         // Never expire backups that the original city wrote after this city was rebuilt from it. That city is
         // evidently still running, and expires them itself.
-        let own = history.repository.catalog.values().filter(|entry| {
-            self.backups
-                .lineage
-                .ancestor(entry.backup.city)
-                .is_none_or(|ancestor| entry.backup.at <= ancestor.rebuilt_at)
-        });
+        let entries = history.repository.catalog.values();
+        let own = entries.filter(|entry| self.is_on_own_line(entry.backup.city, entry.backup.at));
         own.map(|entry| entry.snapshot).filter(|snapshot| !kept.contains(snapshot)).collect()
     }
 

@@ -12,7 +12,7 @@ use crate::State;
 
 /// The catalog of one repository, by object.
 pub struct BackupHistory<'a> {
-    state: &'a State,
+    pub(super) state: &'a State,
     pub key: &'a RepositoryKey,
     pub repository: &'a Repository,
     /// The entries that contain each object, the oldest first.
@@ -73,6 +73,14 @@ impl<'a> BackupHistory<'a> {
         self.entries(subject).iter().copied().filter(|entry| self.is_intact(entry)).collect()
     }
 
+    /// The intact entries of an object that belong to the same line as `entry` at the time `at`.
+    fn on_line_of(&self, entry: &CatalogEntry, subject: Subject, at: Timestamp) -> Vec<&'a CatalogEntry> {
+        let line = self.state.other_line_of(&entry.backup, at);
+        let mut entries = self.intact(subject);
+        entries.retain(|other| self.state.other_line_of(&other.backup, at) == line);
+        entries
+    }
+
     fn is_intact(&self, entry: &CatalogEntry) -> bool {
         !self.repository.is_broken(&entry.snapshot)
     }
@@ -112,7 +120,7 @@ impl<'a> BackupHistory<'a> {
     }
 
     /// The last complete point up to `to`. Without `to`, a backup counts up to the time that its city was
-    /// restored to, or else up to `end`.
+    /// restored to, or else up to `end`. An ancestor's backup never counts beyond the rebuild.
     fn last_point(
         &self,
         subject: Subject,
@@ -124,6 +132,8 @@ impl<'a> BackupHistory<'a> {
             let ancestor = self.state.backups.lineage.ancestor(entry.backup.city);
             let restored_to = ancestor.and_then(|ancestor| ancestor.restored_to);
             let limit = to.or(restored_to).unwrap_or(end);
+            let limit =
+                self.state.parting_from(entry.backup.city).map_or(limit, |parted_at| limit.min(parted_at));
             if entry.backup.earliest() <= limit {
                 candidates.push((entry, limit));
             }
@@ -173,7 +183,7 @@ impl<'a> BackupHistory<'a> {
             used.extend(points.iter().map(|point| point.entry));
         } else {
             for other in &object.uses {
-                used.push(self.companion(*other, at)?);
+                used.push(self.companion(entry, *other, at)?);
             }
         }
 
@@ -189,8 +199,8 @@ impl<'a> BackupHistory<'a> {
 
     /// The backup of a database or share to restore together with its application at time `at`. For a database this is
     /// the newest chain (full backup plus log) that covers that time, for a share the backup nearest in time.
-    fn companion(&self, subject: Subject, at: Timestamp) -> Option<&'a CatalogEntry> {
-        let mut entries = self.intact(subject).into_iter();
+    fn companion(&self, files: &CatalogEntry, subject: Subject, at: Timestamp) -> Option<&'a CatalogEntry> {
+        let mut entries = self.on_line_of(files, subject, at).into_iter();
         match self.entries(subject).first()?.backup.chain {
             Some(_) => entries.rfind(|entry| (entry.backup.earliest()..=entry.backup.at).contains(&at)),
             None => entries.min_by_key(|entry| entry.backup.at.0.abs_diff(at.0)),
@@ -204,7 +214,7 @@ impl<'a> BackupHistory<'a> {
             return Some(entry);
         }
 
-        let all = self.intact(self.key.owner());
+        let all = self.on_line_of(entry, self.key.owner(), at);
         let (before, after) = all.split_at(all.partition_point(|entry| entry.backup.at < at));
         let deleted_at = self.repository.objects.get(&subject).and_then(|object| object.deleted_at);
         let next = after.iter().find(|other| other.backup.city == entry.backup.city);

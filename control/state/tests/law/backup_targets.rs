@@ -19,13 +19,13 @@ use crate::support::{
 };
 
 #[track_caller]
-fn must(world: &mut World, script: &str) {
+pub fn must(world: &mut World, script: &str) {
     let output = world.run(script);
     assert!(!output.contains("rejected"), "{output}");
 }
 
 /// A city with a volume, and a backup target with a retention of three days.
-fn city() -> World {
+pub fn city() -> World {
     let mut world = World::new();
     must(&mut world, "wait ms=900000000\n init protocol=4\n raise-level\n recovery-key x\n deal 1 holders=a");
     must(&mut world, "create volume scans\n copy scans a\n target-add");
@@ -33,7 +33,7 @@ fn city() -> World {
 }
 
 /// Like `city`, plus an application with a share and a database.
-fn city_with_shop() -> World {
+pub fn city_with_shop() -> World {
     let mut world = city();
     must(
         &mut world,
@@ -44,13 +44,13 @@ fn city_with_shop() -> World {
     world
 }
 
-fn report(world: &mut World, key: &RepositoryKey, report: RepositoryReport) {
+pub fn report(world: &mut World, key: &RepositoryKey, report: RepositoryReport) {
     let (command, actor) = reported(world, TargetReport::Repository(key.project, report));
     assert_eq!(world.apply(command, actor), (Ok(()), Vec::new()));
 }
 
 /// Runs all due backup work, and returns the kinds of item that were saved. Each database backup covers one hour.
-fn work(world: &mut World) -> Vec<SavedKind> {
+pub fn work(world: &mut World) -> Vec<SavedKind> {
     let mut saved = Vec::new();
     for key in world.state.repositories_of(&nas()) {
         for due in world.state.backups_due_in(&key, world.now()) {
@@ -73,19 +73,19 @@ fn work(world: &mut World) -> Vec<SavedKind> {
     saved
 }
 
-fn nights(world: &mut World, count: usize) {
+pub fn nights(world: &mut World, count: usize) {
     for _ in 0..count {
         world.run(&format!("wait ms={DAY_MS}"));
         work(world);
     }
 }
 
-fn find<'a>(world: &'a World, kind: SavedKind, name: &str) -> Result<RestorePoint<'a>, Unresolved<'a>> {
+pub fn find<'a>(world: &'a World, kind: SavedKind, name: &str) -> Result<RestorePoint<'a>, Unresolved<'a>> {
     let projects: Vec<_> = world.state.tenancy.projects.keys().copied().collect();
     world.state.restore_point(&RestoreQuery { kind, name, projects: &projects, to: None, from: None })
 }
 
-fn backups_of_scans(world: &World) -> usize {
+pub fn backups_of_scans(world: &World) -> usize {
     let entries = world.state.backups.repositories.values().flat_map(|it| it.catalog.values());
     entries.filter(|it| it.backup.item.name.as_str() == "scans").count()
 }
@@ -123,7 +123,7 @@ fn a_new_package_is_saved_before_the_city_and_its_last_copy_stays_while_it_is_lo
     let (key, snapshot) = (saved.repository.clone(), saved.entry.snapshot);
     let beginning = scp_state::NewBeginning { now: world.now(), ..crate::begin_again::beginning() };
     world.state = world.state.begin_again(&beginning).expect("it is rebuilt");
-    must(&mut world, "target-reach");
+    must(&mut world, "target-take-over\n target-reach");
     nights(&mut world, 8);
     assert!(world.state.backups.repositories[&key].catalog.contains_key(&snapshot));
 }
@@ -155,7 +155,7 @@ fn the_backups_of_a_lost_volume_stay_after_its_deletion_until_they_are_forgotten
 
     let beginning = scp_state::NewBeginning { now: world.now(), ..crate::begin_again::beginning() };
     world.state = world.state.begin_again(&beginning).expect("it is rebuilt");
-    must(&mut world, &format!("wait ms={}\n target-reach", 40 * DAY_MS));
+    must(&mut world, &format!("wait ms={}\n target-take-over\n target-reach", 40 * DAY_MS));
     assert!(work(&mut world).is_empty(), "the recovery is pending");
 
     must(&mut world, "target-recovered");

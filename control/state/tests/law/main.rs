@@ -3,6 +3,7 @@
 
 mod app_data;
 mod audit;
+mod backup_lines;
 mod backup_targets;
 mod begin_again;
 mod causes;

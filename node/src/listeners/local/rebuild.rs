@@ -5,7 +5,7 @@ use std::{io, sync::Arc};
 use axum::{Json, body::Body, extract::State};
 use futures::{StreamExt, TryStreamExt};
 use scp_client::{
-    local::{LocalBeginAgain, LocalBegunAgain, LocalRebuild, LocalRebuilt},
+    local::{LocalBeginAgain, LocalBegunAgain, LocalLines, LocalRebuild, LocalRebuildOutcome, LocalRebuilt},
     v1::Time,
 };
 use scp_model::backup::target::TargetLocation;
@@ -30,7 +30,7 @@ pub(super) async fn step(State(daemon): State<Arc<Daemon>>) -> Json<String> {
 pub(super) async fn rebuild(
     State(daemon): State<Arc<Daemon>>,
     body: Body,
-) -> Result<Json<LocalRebuilt>, Failure> {
+) -> Result<Json<LocalRebuildOutcome>, Failure> {
     daemon.rebuild_step.send_replace(String::new());
     let mut body = StreamReader::new(body.into_data_stream().map_err(io::Error::other).boxed());
     let mut line = Vec::new();
@@ -41,6 +41,10 @@ pub(super) async fn rebuild(
     let alone = daemon.ready_for_a_city(&names).await?;
 
     let found = Box::pin(rebuild_state::read(&daemon, &request, Box::pin(body))).await;
+    if let Some(lines) = found.as_ref().err().and_then(|error| error.downcast_ref::<LocalLines>()) {
+        return Ok(Json(LocalRebuildOutcome::Lines(lines.clone())));
+    }
+
     let FoundState { mut state, target, snapshot, audit, mut warnings } =
         found.map_err(|error| LifeError::Backup {
             why: format!("{error:#}"),
@@ -75,5 +79,5 @@ pub(super) async fn rebuild(
         })
     };
 
-    Ok(Json(to_its_end(begin).await?))
+    Ok(Json(LocalRebuildOutcome::Rebuilt(Box::new(to_its_end(begin).await?))))
 }

@@ -14,7 +14,10 @@ use futures::FutureExt;
 use scp_client::{
     client::Client,
     input::recovery_code::{RecoveryCode, key_text},
-    local::{LocalInit, LocalInitialised, LocalJoin, LocalRebuild, LocalSetup, REQUIRE_ENCRYPTION},
+    local::{
+        LocalInit, LocalInitialised, LocalJoin, LocalRebuild, LocalRebuildOutcome, LocalSetup,
+        REQUIRE_ENCRYPTION,
+    },
     v1,
 };
 use scp_server::view::device as device_view;
@@ -162,7 +165,13 @@ async fn enter_city(daemon: Arc<Daemon>, client: &Client, action: Action) -> Res
         Action::Restore(request) => {
             valid("recovery_code", request.recovery_code.parse::<RecoveryCode>())?;
             let line = valid("request", serde_json::to_vec(&request))?;
-            let Json(rebuilt) = rebuild(State(daemon), Body::from(line)).boxed().await?;
+            let Json(outcome) = rebuild(State(daemon), Body::from(line)).boxed().await?;
+            let rebuilt = match outcome {
+                LocalRebuildOutcome::Rebuilt(rebuilt) => *rebuilt,
+                LocalRebuildOutcome::Lines(lines) => {
+                    return Err(LifeError::Invalid { field: "line", why: lines.to_string() }.into());
+                }
+            };
             let backup_of = Some(rebuilt.begun.backup_of);
             Ok(Done { backup_of, warnings: rebuilt.warnings, ..Done::of_founder(rebuilt.begun.city) })
         }

@@ -118,7 +118,7 @@ impl VolumeBackups {
     /// Schedules that have something to do, by repository. Each run checks whether its folder is here.
     fn startable(&self, running: &BTreeSet<Digest>) -> BTreeMap<Digest, Vec<ResourceId>> {
         let state = self.proposer.published.state();
-        if state.backups.lineage.is_rehearsal {
+        if state.backups.lineage.is_rehearsal || state.awaits_any_takeover() {
             return BTreeMap::new();
         }
 

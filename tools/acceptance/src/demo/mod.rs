@@ -123,8 +123,8 @@ fn servers(part: Part) -> Options {
         Part::Sovereignty => 5,
         // One more server has the town's own services.
         Part::Townhall | Part::ReleaseUpgrade | Part::StoppedUpgrade | Part::Outages => SERVERS.len() + 1,
-        // Three servers that are destroyed, three replacements, and the backup target.
-        Part::Disaster => 7,
+        // Three servers that are destroyed, three replacements, the backup target, and a trial city.
+        Part::Disaster => 8,
         _ => SERVERS.len(),
     };
     Options { count, libvirt: part != Part::Cities }

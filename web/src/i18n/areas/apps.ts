@@ -279,6 +279,13 @@ export const texts = {
   Profiles: ["Perfis", "Perfiles", "Προφίλ"],
   Protection: ["Proteção", "Protección", "Προστασία"],
   "Reaches the target": ["Alcança o destino", "Alcanza el destino", "Έχει πρόσβαση στον προορισμό"],
+  "Made by another city": ["Feita por outra cidade", "Hecha por otra ciudad", "Από άλλη πόλη"],
+  "Take over the backups": ["Assumir as cópias", "Asumir las copias", "Ανάληψη των αντιγράφων"],
+  "You declare that every other city that has used these targets is lost or switched off for good.": [
+    "Declara que qualquer outra cidade que tenha usado estes destinos está perdida ou desligada de vez.",
+    "Declara que cualquier otra ciudad que haya usado estos destinos está perdida o apagada para siempre.",
+    "Δηλώνετε ότι κάθε άλλη πόλη που χρησιμοποίησε αυτούς τους προορισμούς έχει χαθεί ή σβήσει οριστικά.",
+  ],
   "Recover deleted backups": [
     "Recuperar cópias eliminadas",
     "Recuperar copias eliminadas",

@@ -60,6 +60,11 @@ export const texts = {
     "La ciudad de ensayo no hace copias, pero sus servicios funcionan. Manténgala fuera de las redes de la original.",
     "Η δοκιμαστική πόλη δεν γράφει αντίγραφα, αλλά οι υπηρεσίες της λειτουργούν. Κρατήστε την εκτός των δικτύων της αρχικής.",
   ],
+  "If several cities have used the target: the id of the one to restore": [
+    "Se várias cidades usaram o destino: o id da que quer restaurar",
+    "Si varias ciudades han usado el destino: el id de la que quiere restaurar",
+    "Αν πολλές πόλεις χρησιμοποίησαν τον προορισμό: το id αυτής που θα επαναφερθεί",
+  ],
   "After a break-in: ignore what was stored after": [
     "Após uma intrusão: ignorar o que foi guardado depois de",
     "Tras una intrusión: ignorar lo guardado después de",

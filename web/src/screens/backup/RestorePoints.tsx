@@ -60,9 +60,9 @@ export function Points({ saved }: { saved: Saved }) {
         columns={[
           saved.kind === "database" && [t("Since"), (it) => it.from && <Time time={it.from} />],
           [t("Time"), (it) => <Time time={it.at} />],
-          [t("Backup target"), (it) => it.target],
+          [t("Backup target"), (it) => (it.other_line ? `${it.target} (${t("Made by another city")})` : it.target)],
           [t("Size"), (it) => bytes(it.data_bytes)],
-          may.write(saved.project.id) && ["", buttons],
+          may.write(saved.project.id) && ["", (it) => !it.other_line && buttons(it)],
         ]}
       />
       <Pager page={page} hasNext={points.length > (page + 1) * PAGE_ROWS} onPage={setPage} />

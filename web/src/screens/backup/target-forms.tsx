@@ -276,10 +276,21 @@ export const runTarget = (target: Target) =>
   !target.paused &&
   simple(target, t("Back up now"), ["run"], call("POST", `${pathOf(target.name)}/run`));
 
+export const takeOver = ({ awaits_takeover, other_lines = [] }: Target) =>
+  may.administer() &&
+  (!!awaits_takeover || other_lines.some((it) => !it.dead)) &&
+  action(t("Take over the backups"), () => ({
+    title: t("Take over the backups"),
+    intro: t("You declare that every other city that has used these targets is lost or switched off for good."),
+    command: () => ["backup", "target", "take-over"],
+    requests: () => call("POST", "/v1/backups/take-over"),
+  }));
+
 export function targetActions(target: Target) {
   if (!may.administer()) return [runTarget(target)];
   const { name, paused } = target;
   return [
+    takeOver(target),
     runTarget(target),
     edit(target),
     simple(

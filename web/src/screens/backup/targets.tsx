@@ -9,7 +9,7 @@ import { ActionButton, Actions } from "../../ui/Actions";
 import { Empty, Loaded, Said } from "../../ui/notices";
 import { Ago, byServer, Codes, Facts, Link, PageHeader, Phase, Section, Time } from "../../ui/parts";
 import { Table } from "../../ui/Table";
-import { addTarget, retention, runTarget, type Target, targetActions } from "./target-forms";
+import { addTarget, retention, runTarget, type Target, takeOver, targetActions } from "./target-forms";
 
 function phaseOf({ paused, hold, run, warnings, left_out, servers }: Target): string {
   if (paused || hold) return "suspended";
@@ -55,7 +55,7 @@ export const Targets = () => (
               [t("Address"), (it) => <Codes of={[it.url]} />],
               [t("Protection"), protectionOf],
               [t("Last run"), (it) => <Ago time={it.city_saved_at} />],
-              ["", (it) => <ActionButton action={runTarget(it)} look="small" />],
+              ["", (it) => <ActionButton action={takeOver(it) || runTarget(it)} look="small" />],
             ]}
           />
         </Section>

@@ -78,6 +78,9 @@ pub struct SavedPoint {
     pub place_kind: SavedPlaceKind,
     /// A target's name, `schedule:NAME`, `database`, `snapshot:NAME`, `release:NUMBER` or `trash`.
     pub place: String,
+    /// The id of the original city, if it made this backup after this city was rebuilt. No restore of this city uses it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_line: Option<String>,
     pub at: Time,
     /// A database can be restored to any time from this one to `at`.
     pub from: Option<Time>,

@@ -37,6 +37,12 @@ pub struct BackupTarget {
     pub paused: bool,
     /// Why no backups are made at all.
     pub hold: Option<String>,
+    /// The city was rebuilt, and only reads the target until its original is declared dead.
+    #[serde(default)]
+    pub awaits_takeover: bool,
+    /// The other cities that have made backups in the target.
+    #[serde(default)]
+    pub other_lines: Vec<BackupLine>,
     pub servers: Vec<BackupTargetServer>,
     pub left_out: Vec<LeftOutProject>,
     /// False if the audit log names a project that is or was left out.
@@ -73,6 +79,16 @@ pub enum BackupProtection {
     Deletable,
     /// Backups are protected by object lock, or by a partner city.
     Locked,
+}
+
+/// The backups of another city, which was rebuilt from this one or shares an ancestor with it, or is its original.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupLine {
+    /// That city's id.
+    pub city: String,
+    pub last_backup_at: Time,
+    /// That city was declared dead, and has written nothing since.
+    pub dead: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -362,6 +378,9 @@ pub struct RestorePoint {
     /// A database can be restored to any time from this one to `at`.
     pub from: Option<Time>,
     pub target: String,
+    /// The id of the original city, if it made this backup after this city was rebuilt. No restore of this city uses it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_line: Option<String>,
     /// restic's id of the snapshot.
     pub snapshot: String,
     pub size_bytes: u64,

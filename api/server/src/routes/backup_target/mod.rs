@@ -157,6 +157,17 @@ pub(crate) async fn end_recovery(mut call: Call, Path(name): Path<String>) -> An
     call.ok(&shown(&call, &name)?)
 }
 
+pub(crate) async fn take_over_targets(mut call: Call) -> Answer {
+    call.may(Action::BackupManage, Scope::City)?;
+    let first = call.state.backups.targets.keys().next().cloned();
+    if let Some(name) = first {
+        call.commit(command(&name, TargetChange::TakeOver)).await?;
+    }
+
+    let items = call.state.backups.targets.keys().map(|name| shown(&call, name)).collect::<Result<_, _>>()?;
+    call.ok(&v1::BackupTargetList { items })
+}
+
 pub(crate) async fn reveal_backup_password(call: Call, Path(name): Path<String>) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
     let name = find(&call, &name)?;

@@ -69,6 +69,10 @@ pub(crate) async fn list_saved_points(call: Call, Params(query): Params<v1::Save
 
 /// Whether a restore to `to` can use the point. A database's own backups give that very moment or none.
 fn serves(point: &SavedPoint, to: v1::Time) -> bool {
+    if point.other_line.is_some() {
+        return false;
+    }
+
     match point.from {
         Some(from) => from <= to,
         None if point.place_kind == SavedPlaceKind::Database => point.at == to,
@@ -97,6 +101,7 @@ impl Points<'_> {
             deleted: self.state.saved_object(subject).is_none(),
             place_kind,
             place,
+            other_line: None,
             at: at.into(),
             from: None,
             source: None,
@@ -189,6 +194,7 @@ fn in_targets(state: &State, project: ProjectId, name: &Name, text: &str) -> Vec
             deleted: service.deleted,
             place_kind: SavedPlaceKind::Target,
             place: point.target.clone(),
+            other_line: point.other_line.clone(),
             at: point.at,
             from: point.from,
             source: Some(point.snapshot.clone()),

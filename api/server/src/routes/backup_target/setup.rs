@@ -257,7 +257,9 @@ async fn test(
     });
 
     let (node, found) = usable.into_iter().next().ok_or_else(|| unusable(call, &test.location, failures))?;
-    if setup.settings.is_paused {
+    let borrowed = &call.state.backups.lineage.borrowed_targets;
+    if setup.settings.is_paused || found.identity.as_ref().is_some_and(|identity| borrowed.contains(identity))
+    {
         return Ok(Some((node, found)));
     }
 

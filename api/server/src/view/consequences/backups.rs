@@ -38,6 +38,15 @@ pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
         repositories.extend(before.repositories_of(row.key));
     }
 
+    for name in after.backups.targets.keys() {
+        if is_shared(before, name) && !is_shared(after, name) {
+            let title = texts::titled_backup_target(name);
+            let target = out.city_object("backup_target", name.to_string(), title, Action::BackupManage);
+            out.add(Effect::Replaces, &target, texts::would_take_over(&target));
+            repositories.extend(before.repositories_of(name));
+        }
+    }
+
     // The removal of a target leaves its files where they are.
     for key in repositories.iter().filter(|key| after.backups.targets.contains_key(&key.target)) {
         report_deleted(out, key);
@@ -50,6 +59,11 @@ pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
             report_kept(out, subject);
         }
     }
+}
+
+/// Whether the city has to assume that another one uses a target.
+fn is_shared(state: &State, target: &Name) -> bool {
+    state.awaits_takeover(target) || state.other_lines(target).any(|(_, line)| !line.is_dead)
 }
 
 fn report_removal(out: &mut Report<'_>, target: &Object, name: &Name, old: &BackupTarget) {

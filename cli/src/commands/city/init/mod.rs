@@ -14,6 +14,7 @@ use scp_client::{
     local::{LocalBeginAgain, LocalBegunAgain, LocalInit, LocalInitialised, LocalStatus, VAULT_BACKUP},
     v1,
 };
+use scp_model::CityId;
 
 use crate::{
     app::App,
@@ -61,6 +62,12 @@ pub struct Args {
     /// Test the recovery while the original city runs: the copy never writes to a backup target, and sends no alerts
     #[arg(long, requires = "from_backup")]
     rehearsal: bool,
+    /// Declare the original city lost for good, so that backups to its targets continue; asked for on a terminal
+    #[arg(long, requires = "from_backup", conflicts_with = "rehearsal")]
+    original_is_lost: bool,
+    /// If several cities have made backups in the target: the id of the one to restore; asked for on a terminal
+    #[arg(long, value_name = "ID", requires = "from_backup")]
+    line: Option<CityId>,
     #[command(flatten)]
     login: TargetLogin,
     /// The passphrase of the backup, from this file (- for stdin); asked for when absent
@@ -81,11 +88,12 @@ pub struct Args {
 
 impl Args {
     fn refuse_target_options(&self) -> Result<()> {
-        if self.to.or(self.as_of).is_none() && !self.rehearsal && self.login == TargetLogin::default() {
+        let has_choice = self.to.or(self.as_of).is_some() || self.line.is_some();
+        if !has_choice && !self.rehearsal && self.login == TargetLogin::default() {
             return Ok(());
         }
         Err(CliError::usage(
-            "--as-of, --to, --rehearsal and the login options need --from-backup with a backup target",
+            "--as-of, --to, --line, --rehearsal and the login options need --from-backup with a backup target",
         )
         .remedy("leave them out; the password of a new city's administrator is --admin-password-file"))
     }
@@ -273,6 +281,7 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
         ));
     }
 
+    rebuild::offer_takeover(args, app).await;
     app.out.talk("The join command is for the next server, as root; for further ones: scpctl token create");
     disks.add(app, &city.node_name).await
 }

@@ -1,10 +1,21 @@
 //! `scpctl init --from-backup` with a backup target, or with a partner city's export of one.
 
-use std::{convert::Infallible, fs::File, io, os::unix::fs::FileExt, path::Path, time::Duration};
+use std::{
+    convert::Infallible,
+    fs::File,
+    io::{self, Seek},
+    os::unix::fs::FileExt,
+    path::Path,
+    time::Duration,
+};
 
 use futures::{StreamExt, stream};
-use scp_client::local::{LocalRebuild, LocalRebuilt};
-use scp_model::backup::vault::protocol::repository::EXPORT_HEADER;
+use scp_client::{
+    client::Client,
+    local::{LocalLines, LocalRebuild, LocalRebuildOutcome, LocalRebuilt},
+    shell,
+};
+use scp_model::{CityId, backup::vault::protocol::repository::EXPORT_HEADER};
 use scp_workflow::Host;
 use tokio::{io::AsyncReadExt, time::sleep};
 
@@ -15,6 +26,7 @@ use crate::{
     error::{CliError, Result},
     files,
     local::Local,
+    terminal,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -78,27 +90,39 @@ pub(super) async fn run(source: Source, args: &Args, app: &App) -> Result<()> {
     let local = args.server.local_client(app).await?;
     let disks = args.server.disks.confirm(&local).await?;
 
-    let request = LocalRebuild {
+    let mut request = LocalRebuild {
         address,
         recovery_code: encryption::read_code(args.recovery_code_file.as_deref(), app)?.reveal(),
         to: args.to,
         as_of: args.as_of,
         is_rehearsal: args.rehearsal,
+        is_original_lost: args.original_is_lost,
+        line: args.line,
         node_name: args.server.node_name.clone(),
         zone: args.server.zone.clone(),
     };
 
-    let rebuilt = tokio::select! {
-        rebuilt = local.rebuild(body(&request, export)) => rebuilt,
-        never = show_steps(&local, app) => match never {},
-    };
-    app.waiting(None);
+    let rebuilt = loop {
+        let upload = export.as_ref().map(from_start).transpose();
+        let upload =
+            upload.map_err(|error| CliError::failed(format!("the export cannot be read: {error}")))?;
+        let outcome = tokio::select! {
+            outcome = local.rebuild(body(&request, upload)) => outcome,
+            never = show_steps(&local, app) => match never {},
+        };
+        app.waiting(None);
 
-    let rebuilt = rebuilt?;
+        match outcome? {
+            LocalRebuildOutcome::Rebuilt(rebuilt) => break *rebuilt,
+            LocalRebuildOutcome::Lines(lines) => request.line = Some(choose_line(&lines, app)?),
+        }
+    };
+
     let city = &rebuilt.begun.city;
     app.out.data(&rebuilt, |_| show(city, None))?;
     remember(app, city, None).await;
     explain(&rebuilt, args, app);
+    offer_takeover(args, app).await;
 
     let added = disks.add(app, &city.node_name).await;
     added.map_err(|error| {
@@ -106,6 +130,49 @@ pub(super) async fn run(source: Source, args: &Args, app: &App) -> Result<()> {
     })?;
     restore::city::report_ready(app).await;
     Ok(())
+}
+
+/// Asks which line to restore. Without a terminal or an answer, fails with the command for each line.
+fn choose_line(found: &LocalLines, app: &App) -> Result<CityId> {
+    if terminal::is_there() {
+        app.out.talk(format!("Choose one: {found}."));
+        let mut lines = found.lines.iter();
+        if let Some(line) = lines.find(|line| terminal::confirm(&format!("Restore {line}?"), false).is_ok()) {
+            return Ok(line.city);
+        }
+    }
+
+    let given: Vec<String> = std::env::args().map(|argument| shell::quoted(&argument)).collect();
+    let given = given.join(" ");
+    let mut refusal = CliError::usage(found.to_string());
+    for line in &found.lines {
+        refusal = refusal.because(format!("{given} --line {}", line.city));
+    }
+    Err(refusal.remedy("run the one of these commands that names the city to restore"))
+}
+
+/// Declares the original dead if the administrator says so. A failure is only a warning, because the restore needs no declaration.
+pub(super) async fn offer_takeover(args: &Args, app: &App) {
+    let Ok(client) = Client::unix(app.socket()) else { return };
+    if !restore::city::awaits_takeover(&client).await {
+        return;
+    }
+
+    let question = "Is the original city lost for good, so that this one continues its backups?";
+    if terminal::confirm(question, args.original_is_lost).is_ok() {
+        match client.take_over_targets().await {
+            Ok(_) => return,
+            Err(error) => app.out.talk(format!("warning: {error}")),
+        }
+    }
+    app.out.talk(restore::city::NO_BACKUPS);
+}
+
+/// Another handle of the export, for an upload from its first byte.
+fn from_start(export: &File) -> io::Result<File> {
+    let mut file = export.try_clone()?;
+    file.rewind()?;
+    Ok(file)
 }
 
 fn body(request: &LocalRebuild, export: Option<File>) -> reqwest::Body {

@@ -1,6 +1,6 @@
 //! Commands that change a backup target, and nodes' reports about it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use super::{
     BackupTicket, CatalogEntry, RepositoryTask, TargetAccess, TargetFault, TargetLocks, TargetProtection,
     TargetSettings,
 };
-use crate::{Digest, Name, NodeId, ProjectId, Subject, Timestamp, UserId};
+use crate::{CityId, Digest, Name, NodeId, ProjectId, Subject, Timestamp, UserId};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeTarget {
@@ -39,6 +39,8 @@ pub enum TargetChange {
     ServerReady(NodeId),
     /// Recovers deleted backup files that the target's storage still retains, and requests a backup run.
     Undelete,
+    /// Declares dead the original of a rebuilt city, and any other city that has written to a target. It applies to all targets.
+    TakeOver,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +69,8 @@ pub enum TargetReport {
     Locks(TargetLocks),
     /// A report about a project's repository, or the city's.
     Repository(Option<ProjectId>, RepositoryReport),
+    /// The time of the newest backup of each other city that writes to the target.
+    OtherLines(BTreeMap<CityId, Timestamp>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

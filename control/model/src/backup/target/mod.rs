@@ -196,6 +196,24 @@ pub struct CityLineage {
     /// Whether this city was rebuilt as a disaster recovery drill. The original may still be running, so this
     /// city writes no backups, sends no alerts and orders no certificates.
     pub is_rehearsal: bool,
+    /// The identities of the targets that the original city had at the rebuild. This city only reads them until an
+    /// administrator declares the original dead.
+    #[serde(default, with = "Since::<5>")]
+    pub borrowed_targets: BTreeSet<String>,
+    /// The other cities that have written to each target. An ancestor counts only after the rebuild.
+    #[serde(default, with = "Since::<5>")]
+    pub other_lines: BTreeMap<Name, BTreeMap<CityId, OtherLine>>,
+    /// When an administrator last declared all other cities dead.
+    #[serde(default, with = "Since::<5>")]
+    pub taken_over_at: Timestamp,
+}
+
+/// The backups that another city has made in a target of this city.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OtherLine {
+    pub last_at: Timestamp,
+    /// Whether that city was declared dead, and has written nothing since.
+    pub is_dead: bool,
 }
 
 /// The parameters of the recovery operation.

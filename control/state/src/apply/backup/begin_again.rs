@@ -9,6 +9,7 @@
 //! - New epochs are above all epochs that the old servers ever granted ([`INDICES_SKIPPED`]).
 //! - The audit chain continues at the backup's head, so the old servers' entries can still be verified.
 //! - An operation that was running is undone, unless it was published.
+//! - The backup targets are only read, because the old servers may still use them.
 
 use std::sync::Arc;
 
@@ -106,6 +107,10 @@ impl State {
         // Raise the format level immediately, because no server of an older release has to read the state.
         if let Some(level) = state.level_within_reach(*now) {
             state.rise_to(level);
+        }
+        let is_other_city = self.city.as_ref().is_some_and(|former| former.id != city.id);
+        if is_other_city && state.level >= Level::FIFTH {
+            state.borrow_targets();
         }
         state.publish(&events);
         crate::invariants::check(&state).map_err(inconsistent)?;

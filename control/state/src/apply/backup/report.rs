@@ -60,6 +60,7 @@ impl Effect for ReportTarget {
             }
             TargetReport::Protection(protection) => target.access.protection = protection.clone(),
             TargetReport::Locks(locks) => target.locks = *locks,
+            TargetReport::OtherLines(found) => change.state.note_other_lines(&self.target, found),
             TargetReport::Repository(project, report) => {
                 let key = RepositoryKey { target: self.target.clone(), project: *project };
                 change.state.accepts_report(&key, self.node, report)?;
@@ -218,7 +219,7 @@ impl State {
         // A missing snapshot is not always a loss: the city that this one was rebuilt from may have expired
         // snapshots that the restored catalog still lists.
         let is_sole_writer =
-            !target.settings.is_paused && repository.status.done_at.contains_key(&RepositoryTask::Index);
+            self.may_write_to(&key.target) && repository.status.done_at.contains_key(&RepositoryTask::Index);
         let mut vanished = 0;
         for snapshot in snapshots {
             repository.expired.remove(snapshot);

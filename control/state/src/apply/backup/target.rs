@@ -65,6 +65,7 @@ impl Effect for ChangeTarget {
                 if let Some(TargetLocation::Partner { city }) = removed.map(|target| target.access.location) {
                     state.residency.vaults.remove(&city);
                 }
+                Arc::make_mut(&mut state.backups.lineage).other_lines.remove(name);
                 state.backups.end_recovery(name);
             }
             TargetChange::Forget { project, objects } => {
@@ -73,6 +74,10 @@ impl Effect for ChangeTarget {
             }
             TargetChange::RevealPassword => return Ok(()),
             TargetChange::EndRecovery => state.backups.end_recovery(name),
+            TargetChange::TakeOver => {
+                refuse(state.backups.lineage.is_rehearsal.then(message::city_is_rehearsal))?;
+                state.take_over_targets();
+            }
             TargetChange::ServerReady(node) => {
                 state.known_node(*node)?;
                 Arc::make_mut(&mut state.backups.lineage).servers_ready.insert(*node);
@@ -389,6 +394,7 @@ impl BackupTables {
     /// snapshots in the repository do too.
     pub(in crate::apply) fn correct_time(&mut self, to: Timestamp) {
         let rewind = |at: &mut Timestamp| *at = (*at).min(to);
+        rewind(&mut Arc::make_mut(&mut self.lineage).taken_over_at);
         each(&mut self.targets, |target| {
             [&mut target.added_at, &mut target.requested_at].into_iter().for_each(rewind);
             target.locks = Default::default();

@@ -1,6 +1,8 @@
 //! Script commands for the backup target `nas`, which node `a` reaches.
 
-use scp_model::{Actor, Command, Digest, Kind, Name, ProjectId, ResourceKey, Subject, backup::target::*};
+use scp_model::{
+    Actor, CityId, Command, Digest, Kind, Name, ProjectId, ResourceKey, Subject, backup::target::*,
+};
 use sha2::{Digest as _, Sha256};
 
 use super::{Line, World, resources};
@@ -42,6 +44,11 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
         "remove" => TargetChange::Remove,
         "password" => TargetChange::RevealPassword,
         "recovered" => TargetChange::EndRecovery,
+        "take-over" => TargetChange::TakeOver,
+        "other-line" => {
+            let found = [(CityId::from_u128(999), world.now())].into();
+            return Some(reported(world, TargetReport::OtherLines(found)));
+        }
         "forget" => TargetChange::Forget {
             project: project(world, "default"),
             objects: vec![volume(world, line.subject(0))],

@@ -3,7 +3,7 @@
 //! ```text
 //!   n1, n2, n3 ── two backups ──▶ n7: sshd, MinIO or a partner city ── init, join, restore ──▶ n4, n5, n6
 //! ```
-//! This file only powers servers on and off. `steps.sh` has everything else, and appends its results to the file `figures`.
+//! n8 is a trial rebuild that runs beside the original. This file only powers servers on and off. `steps.sh` has everything else, and appends its results to the file `figures`.
 //! `SCP_DISASTER_TARGET` is `sftp`, `s3` or `partner`, and `SCP_DISASTER_MIB` sets the data in the volume of 2 TiB.
 //!
 //! # Caveats
@@ -40,10 +40,13 @@ const GOALS: Goals = &[
     ("large_volume_equal", Goal::True),
     // Services whose last backup from before the disaster has disappeared after the rebuilt city's first backup.
     ("disaster_lost_backups", ZERO),
+    // Backups that a forgotten trial city has made in the target of the original.
+    ("disaster_trial_backups", ZERO),
 ];
 
 const NEW_SERVERS: [&str; 3] = ["n4", "n5", "n6"];
 const TARGET_SERVER: &str = "n7";
+const TRIAL_SERVER: &str = "n8";
 const DATA_MIB: u64 = 2048;
 /// Timeout of one step, allowing for debug builds on a busy machine.
 const TIMEOUT_S: &str = "3600";
@@ -86,8 +89,9 @@ fn prepare(city: &City, target: &str) -> Result<()> {
 
 fn scenes(city: &mut City) -> Result<()> {
     switch_on(city, SERVERS)?;
+    city.servers.get(TRIAL_SERVER)?.start()?;
     step(city, SERVERS[0], "before_disaster")?;
-    SERVERS.into_iter().chain([TARGET_SERVER]).try_for_each(|server| city.power_off(server))?;
+    SERVERS.into_iter().chain([TARGET_SERVER, TRIAL_SERVER]).try_for_each(|server| city.power_off(server))?;
     progress!("n1, n2 and n3 are destroyed; the new servers are n4, n5 and n6");
     switch_on(city, NEW_SERVERS)?;
     step(city, NEW_SERVERS[0], "after_disaster")

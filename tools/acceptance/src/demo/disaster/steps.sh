@@ -16,7 +16,7 @@ SYSTEM_DISK_MIB=1792
 DATA_DISK=100G
 HOST=www.agueda.example
 
-before_disaster() { phases found create_services write_first_records add_target replace_code write_more_records back_up note_city undelete attack; }
+before_disaster() { phases found create_services write_first_records add_target replace_code write_more_records forget_trial back_up check_trial note_city undelete attack; }
 after_disaster() { phases destroy let_days_pass rebuild compare_settings compare_records compare_large_volume back_up_again search_disks prove; }
 
 phases() { local phase && for phase; do echo "--- $phase, after $SECONDS s" >&2 && $phase; done; }
@@ -152,6 +152,23 @@ back_up() {
     figure second_backup_s $((SECONDS - start))
 }
 
+# Somebody rebuilds the city on a spare server, without --rehearsal, and leaves it running. It has no treaty with a partner.
+forget_trial() {
+    [ "$TARGET" != partner ] || return 0
+    on n8 install_server
+    on n8 scpctl init --from-backup "${ADDRESS[@]}" --recovery-code-file recovery-code --disk "$(cat n8.disk)" --yes >/dev/null
+    on n8 scpctl backup target set nas --end-recovery
+}
+# The trial tries to make the last backup before the disaster.
+check_trial() {
+    local runs=0
+    if [ "$TARGET" != partner ]; then
+        on n8 json status | jq -e 'any(.warnings[]; .code == "backup_takeover_pending")'
+        if on n8 scpctl backup target run nas --wait; then runs=1; fi
+    fi
+    figure disaster_trial_backups $((runs + $(json backup target show nas | jq '.other_lines | length')))
+}
+
 note_city() {
     date -u +%FT%T.%3NZ >backed-up-at
     json backup list --all-projects >backups.before
@@ -224,7 +241,7 @@ rebuild() {
             counted disaster_partner_commands on n7 scpctl federate leave agueda --yes
             ;;
     esac
-    counted disaster_commands scpctl init --from-backup "${source[@]}" --recovery-code-file recovery-code --disk "$(cat n4.disk)" --yes
+    counted disaster_commands scpctl init --from-backup "${source[@]}" --recovery-code-file recovery-code --original-is-lost --disk "$(cat n4.disk)" --yes
     join_servers n5 n6
     [ "$TARGET" != partner ] || host_vault counted disaster_partner_commands
     counted disaster_commands scpctl restore city >&2

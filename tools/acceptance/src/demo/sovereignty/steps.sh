@@ -257,7 +257,7 @@ hand_over() {
     scpctl federate leave agueda --yes
     rm treaty.txt treaty.signed.txt
 }
-init_from_backup() { scpctl init --from-backup agueda.backup --recovery-code-file recovery-code; }
+init_from_backup() { scpctl init --from-backup agueda.backup --recovery-code-file recovery-code --original-is-lost; }
 restore_from_vault() {
     scpctl backup vault restore manchester --wait
     rm n1-apps.pem

@@ -66,6 +66,7 @@ Connect them:
 Back up and restore:
   backup            Back up the city, and list every point from which something can return
   restore           Restore a service or a file from a backup, a snapshot or the trash
+  activate          Let a quiet copy send mail, run its jobs and open connections
   trash             Restore or purge deleted applications, VMs, volumes and databases
 
 Monitor and troubleshoot:
@@ -210,6 +211,8 @@ pub enum Command {
     Backup(backup::Command),
     #[command(subcommand)]
     Restore(crate::commands::restore::Command),
+    #[command(subcommand)]
+    Activate(crate::commands::object::activation::Command),
     Status(status::Args),
     SupportBundle(crate::commands::support_bundle::Args),
     Upgrade(crate::commands::city::upgrade::Args),

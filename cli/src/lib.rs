@@ -118,6 +118,7 @@ async fn run(command: Command, app: &App) -> Result<()> {
         Command::Recover(args) => recover::run(&args, app).await,
         Command::Backup(command) => backup::run(&command, app).await,
         Command::Restore(command) => commands::restore::run(&command, app).await,
+        Command::Activate(command) => commands::object::activation::run(&command, app).await,
         Command::Status(args) => status::run(&args, app).await,
         Command::SupportBundle(args) => commands::support_bundle::run(&args, app).await,
         Command::Upgrade(args) => commands::city::upgrade::run(&args, app).await,

@@ -53,6 +53,7 @@ pub fn vm(name: &str, phase: v1::VmPhase) -> v1::Vm {
         own_security_group: None,
         hardware: Default::default(),
         protected: false,
+        quiet: false,
         labels: Default::default(),
         annotations: None,
         generation: 1,

@@ -203,6 +203,7 @@ fn labelled(rng: &mut SplitMix, subject: Subject) -> Command {
         annotations: None,
         fence: None,
         protects: false,
+        activity: Default::default(),
         restores: None,
     }))
 }

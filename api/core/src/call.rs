@@ -21,7 +21,7 @@ use scp_client::{
     v1::{self, Problem},
 };
 use scp_model::{
-    Actor, Command, Level, Proposal, Rejection, RequestId, Subject,
+    Actor, Command, Level, Proposal, Rejection, RequestId, ServiceActivity, Subject,
     command::Amend,
     encryption::{
         keys::KeyName,
@@ -86,6 +86,8 @@ pub struct Call {
     pub annotations: Option<Box<AnnotationChange>>,
     /// Whether the request's commit also enables deletion protection for the object.
     pub protects: bool,
+    /// If quiet, the request's commit also makes the object so.
+    pub activity: ServiceActivity,
     /// If the request is part of a batch, the queue through which the batch's changes are proposed together.
     proposals: Option<Proposals>,
     /// If the request is a step of an operation, identifies the attempt, so that commands from an outdated attempt are rejected.
@@ -139,6 +141,7 @@ impl Call {
             labels: LabelChanges::new(),
             annotations: None,
             protects: false,
+            activity: ServiceActivity::Normal,
             proposals: None,
             fence: None,
         }
@@ -386,8 +389,9 @@ impl Call {
         let annotations = self.annotations.take();
         let fence = self.fence;
         let protects = std::mem::take(&mut self.protects);
+        let activity = std::mem::take(&mut self.activity);
         let is_plain = tag.is_none() && labels.is_empty() && annotations.is_none() && fence.is_none();
-        if is_plain && !protects || matches!(command, Command::Amend(_)) {
+        if is_plain && !protects && activity.is_normal() || matches!(command, Command::Amend(_)) {
             return Ok(command);
         }
 
@@ -404,6 +408,7 @@ impl Call {
             annotations,
             fence,
             protects,
+            activity,
             restores: None,
         })))
     }
@@ -420,6 +425,7 @@ impl Call {
             annotations: self.annotations.take(),
             fence: self.fence,
             protects: false,
+            activity: ServiceActivity::Normal,
             restores: None,
         };
         self.commit(Command::Amend(Box::new(amend))).await

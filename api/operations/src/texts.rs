@@ -14,10 +14,10 @@ scp_model::catalogue! {
     choose_another_backup_with_or() = "Choose another backup with --to or --from";
     database_has_users_passwords_inner(name) = "Database {name} has the users, passwords and inner databases of its original";
     vm_stays_stopped_because_would(name) = "VM {name} stays stopped, because it would run the jobs of its original";
+    restored_quietly(name) = "{name} is quiet: it sends no mail, runs no cron jobs, workers or database events, and opens no connections. To allow them";
     app_does_not_get_worker(name, worker) = "App {name} does not get the worker {worker}. A push adds it again";
     app_stays_stopped_because_services(name) = "App {name} stays stopped, because its services may repeat the original's jobs and mail";
     app_does_not_get_cron(name, job, detail) = "App {name} does not get the cron job {job} ({detail})";
-    warning_app_stays_stopped_has(name) = "warning: app {name} stays stopped: it has no bound database, so it may write to its original's. Check its settings, then";
     app_reaches_databases_at_localhost(name) = "App {name} reaches its databases at localhost. The addresses of the original databases are blocked";
     trash_has_as_was_at(title) = "The trash has {title} as it was at its deletion";
     warning_public_as_in_backup(title) = "warning: {title} is public, as in its backup. If it became staff-only later, set --staff-group or --staff-network again";

@@ -198,6 +198,11 @@ fn a_partner_city_stores_backups_that_nobody_reads_or_deletes_and_a_new_city_res
 }
 
 #[test]
+fn a_restored_copy_sends_no_mail_and_runs_no_worker_until_it_is_activated() {
+    play(&Options { count: 2, libvirt: true }, &["quiet"]);
+}
+
+#[test]
 fn a_backup_target_restores_services_files_and_a_lost_city_and_stock_tools_read_it() {
     // Size of the volume whose restore is interrupted by the test cases marked `slow`.
     let size_mib = if is_slow() { 400 } else { 0 };

@@ -110,5 +110,6 @@ within() {
 . "$HERE/operations.sh"
 . "$HERE/fairness.sh"
 . "$HERE/backups.sh"
+. "$HERE/quiet.sh"
 . "$HERE/outbound.sh"
 . "$HERE/alerts.sh"

@@ -97,7 +97,7 @@ impl Round<'_> {
             allowed_extensions: allowed_extensions.collect(),
             locale: database.effective_locale().cloned(),
             sort_orders: database.sort_orders.clone(),
-            settings: database.effective_settings(),
+            settings: database.settings_for(self.state.activity(Subject::Resource(resource.key()))),
             may_restart: status.restarting == Some(me),
             restarts: database.restarts,
             secret: database.secret,

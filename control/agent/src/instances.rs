@@ -177,6 +177,7 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
         service,
         merge: if matches!(instance.job, Job::Task(_)) { None } else { merge },
         is_isolated: state.proof_of(Subject::Resource(app.resource.key())).is_some(),
+        is_quiet: state.is_instance_quiet(key),
     })
 }
 

@@ -341,6 +341,8 @@ pub enum EventKind {
     },
     AuthorityReplaced,
     RecoveryCodeUsed,
+    /// The subject is no longer quiet.
+    Activated,
 }
 
 impl EventKind {

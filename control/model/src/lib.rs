@@ -60,7 +60,7 @@ pub use message::Text;
 pub use name::{Country, CountryError, Name, NameError};
 pub use op::Op;
 pub use rejection::Rejection;
-pub use resource::{Kind, ResourceKey};
+pub use resource::{Kind, ResourceKey, activity::ServiceActivity};
 pub use scp_codec::Since;
 pub use settings::CitySettings;
 pub use text::control_character;

@@ -367,7 +367,8 @@ impl<'a> Plan<'_, 'a> {
         let status = self.app.status;
         let now = self.round.view.now;
         let live = status.live?;
-        if self.app.spec.power != Power::Running || !self.has_data(live) {
+        let is_quiet = self.round.state.is_quiet(Subject::Resource(self.app.resource.key()));
+        if self.app.spec.power != Power::Running || is_quiet || !self.has_data(live) {
             return None;
         }
 

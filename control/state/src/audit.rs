@@ -333,6 +333,7 @@ pub fn subject_of(command: &Command) -> Subject {
         | Command::PurgeFromTrash(PurgeFromTrash { subject, .. })
         | Command::SetProtection(SetProtection { subject, .. }) => *subject,
         Command::RecordAccess(it) => it.subject,
+        Command::Activate(activate) => activate.subject,
         Command::RecordAttempt(it) => it.subject,
         Command::CountersignAudit(it) => resource(Kind::Treaty, it.treaty),
         Command::AddDisk(it) => Subject::Node(it.node),

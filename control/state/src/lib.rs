@@ -26,6 +26,7 @@
 //! All tables are persistent maps: a clone is a pointer copy, so readers, the scheduler and snapshots
 //! never block `apply`.
 
+mod activity;
 mod app_data;
 mod app_logins;
 pub mod apply;

@@ -104,6 +104,7 @@ impl State {
             annotations: self.tenancy.annotations.get(&subject).map(|labels| (**labels).clone()),
             class: self.residency.data_classes.get(&subject).copied(),
             is_protected: false,
+            activity: self.activity(subject),
             made_for: None,
             code: None,
             last_app: self.last_app_in(subject),

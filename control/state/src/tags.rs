@@ -98,13 +98,15 @@ impl State {
                 // Mix the flags in outside the hash, so that the ETags of release 0.2 stay unchanged.
                 let flags = u64::from(vm.is_protected)
                     | u64::from(vm.control.is_locked) << 1
-                    | u64::from(vm.control.shutdown_timeout_s.unwrap_or(0)) << 2;
+                    | u64::from(vm.control.shutdown_timeout_s.unwrap_or(0)) << 2
+                    | u64::from(vm.control.activity.is_quiet()) << 34;
                 number(&(&spec.name, size, vm.generation, class, labels)) ^ flags
             }
             Subject::Resource(key) => {
                 let resource = self.resources.get(&key)?;
                 number(&(key, resource.generation, self.residency.data_classes.get(&subject), labels))
                     ^ u64::from(resource.is_protected)
+                    ^ (u64::from(resource.activity.is_quiet()) << 1)
             }
             Subject::JoinToken(_) => return None,
         })

@@ -213,11 +213,22 @@ impl Instances {
 
     /// Updates the city's settings. Running instances apply them within a second.
     pub fn set_city(&self, city: &City) -> io::Result<()> {
-        if read_json(&self.config.city()).ok().flatten().as_ref() == Some(city) {
+        self.publish(&self.config.city(), city)
+    }
+
+    /// Lists the instances that are not quiet. One that has started quiet notices that within a second.
+    pub fn set_active(&self, instances: &BTreeSet<InstanceKey>) -> io::Result<()> {
+        self.publish(&self.config.active(), instances)
+    }
+
+    /// Writes a file that supervisors follow, unless it is current.
+    fn publish(&self, file: &Path, value: &impl serde::Serialize) -> io::Result<()> {
+        let contents = serde_json::to_vec(value)?;
+        if fs::read(file).is_ok_and(|present| present == contents) {
             return Ok(());
         }
         make_dir(&self.config.run)?;
-        replace(&self.config.city(), &serde_json::to_vec(city)?)
+        replace(file, &contents)
     }
 
     /// Deletes the logs of applications not in `apps` and the unpacked copies of archives not in `archives`,

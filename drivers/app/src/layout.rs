@@ -226,6 +226,11 @@ impl Config {
     pub(crate) fn city(&self) -> PathBuf {
         self.run.join("city.json")
     }
+
+    /// The keys of the node's instances that are not quiet.
+    pub(crate) fn active(&self) -> PathBuf {
+        self.run.join("active.json")
+    }
 }
 
 /// The files of one instance.

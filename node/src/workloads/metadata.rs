@@ -144,6 +144,7 @@ async fn store_password(proposer: &Proposer, vm: VmId, body: Incoming) -> Status
         annotations,
         fence: None,
         protects: false,
+        activity: Default::default(),
         restores: None,
     };
 

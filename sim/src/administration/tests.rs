@@ -42,6 +42,8 @@ played! {
     directories: ChangeLogins;
     // Not simulated. A golden test of the state covers this command, as does the CLI test table `directories`.
     suspensions: ResumeApiToken;
+    // Not simulated. The agent's rollout tests cover this command, as does the CLI test table `quiet` on real servers.
+    copies: Activate;
     // `crate::migration` covers this command, with a finer model of guests than the cities have.
     migration: MigrateVm;
     // Not simulated. The CLI test table `audit` exchanges countersignatures between two real cities.

@@ -14,6 +14,7 @@ export interface Named {
   name: string;
   project?: Reference | null;
   protected?: boolean;
+  quiet?: boolean;
   labels?: Record<string, string>;
   annotations?: { display_name?: string | null; description?: string | null; metadata?: Record<string, string> } | null;
   created_at?: string;

@@ -44,6 +44,14 @@ export const labelling = (place: Place, item: Named) =>
       } satisfies Api["LabelsChange"]),
   });
 
+/** Ends the quiet of a service, or of all services of a project. The dialog's preview says what starts. */
+export const activation = (place: Place, item: Named) =>
+  action(t("Activate"), () => ({
+    title: `${t("Activate")}: ${item.name}`,
+    command: () => on(`activate ${place.noun}`, item),
+    requests: () => call("POST", `${pathOf(place, item)}/activate`),
+  }));
+
 /** Labels, protection, and deletion by way of the trash. `final`: the trash cannot hold this object. */
 export function lifecycle(place: Place, item: Named, fate: "trash" | "final" = "trash"): Action[] {
   const path = pathOf(place, item);
@@ -61,7 +69,8 @@ export function lifecycle(place: Place, item: Named, fate: "trash" | "final" = "
     requests: ({ purge }) => call("DELETE", url(path, { purge: purge && true })),
     done: () => thenOpen(place.route ?? place.path),
   }));
-  return [labelling(place, item), protection, ...(item.protected ? [] : [remove])];
+  const activate = item.quiet ? [activation(place, item)] : [];
+  return [...activate, labelling(place, item), protection, ...(item.protected ? [] : [remove])];
 }
 
 export const showSecret = (label: string, value: string, ...route: string[]) =>

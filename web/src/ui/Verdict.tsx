@@ -49,6 +49,7 @@ export function ServicePhase({ item, own }: { item: Named; own?: string }) {
     <span class="inline-list">
       <Phase of={shown} />
       {own && shown === "working" && INCOMPLETE.includes(own) && <Phase of={own} />}
+      {item.quiet && <span class="badge idle">{t("Quiet")}</span>}
       {pending?.map((text) => (
         <span key={text} class="badge busy long">
           {text}

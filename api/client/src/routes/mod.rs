@@ -31,6 +31,7 @@
 mod declare;
 
 mod access;
+mod activation;
 mod apps;
 mod backups;
 mod city;
@@ -50,8 +51,8 @@ use utoipa::openapi::{
 };
 
 pub use self::{
-    access::*, apps::*, backups::*, city::*, databases::*, images::*, nodes::*, operations::*, residency::*,
-    resources::*, tenancy::*, trash::*, vms::*,
+    access::*, activation::*, apps::*, backups::*, city::*, databases::*, images::*, nodes::*, operations::*,
+    residency::*, resources::*, tenancy::*, trash::*, vms::*,
 };
 
 /// The names that a row and its expansion use.

@@ -60,6 +60,7 @@ fn future_default(os: &Os, project: ProjectId) -> Option<Resource> {
         is_protected: false,
         trashed: None,
         last_app: None,
+        activity: Default::default(),
     })
 }
 

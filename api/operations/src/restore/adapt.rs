@@ -9,17 +9,18 @@ use std::{
 use scp_api_core::{call::derived, run::Run};
 use scp_client::{problem::Code, v1::Problem};
 use scp_model::{
-    Digest, ImageId, Kind, Level, Name, OperationId, ProjectId, ResourceId, ResourceKey, Subject, VmId,
-    app::{App, HealthKind, Scale},
+    Digest, ImageId, Kind, Level, Name, OperationId, ProjectId, ResourceId, ResourceKey, ServiceActivity,
+    Subject, VmId,
+    app::{App, Scale},
     backup::saved::{SavedRecord, SavedSpec},
-    database::{Database, Encryption, events},
+    database::{Database, Encryption},
     network::{
         IpRange,
         node::{Mac, Rule, Source},
         spec::{Port, PortForward, SecurityGroup, Subnet},
     },
     operation::OperationKind,
-    resource::Spec,
+    resource::{Spec, activity::activation_command},
     site::{Front, Site},
     unit::sandbox::Power,
     vm::{VmSpec, hardware::CdDrive},
@@ -111,6 +112,13 @@ impl Adapter<'_> {
         self.check_separation(record)?;
         record.name = self.name_of_copy(record)?;
         record.is_protected = false;
+        if ServiceActivity::applies_to(record.subject) {
+            record.activity = if self.request.is_of_project() {
+                ServiceActivity::QuietWithProject
+            } else {
+                ServiceActivity::Quiet
+            };
+        }
 
         // Drop the copy's labels unless a whole project is restored, because load balancers and scripts
         // select by label and would pick up the copy.
@@ -155,7 +163,6 @@ impl Adapter<'_> {
                     database.members = 1;
                 }
                 self.say(texts::database_has_users_passwords_inner(&name).period());
-                self.pause_events(name, subject, database);
             }
             SavedSpec::Resource(Spec::LoadBalancer(balancer)) => match &mut balancer.front {
                 Front::Http(site) => *site = copy_site(site),
@@ -166,22 +173,6 @@ impl Adapter<'_> {
         }
 
         Ok(())
-    }
-
-    /// Pauses a copy's events. Being bound to a copy of its application does not start them, because that copy gets no cron jobs either.
-    fn pause_events(&self, name: &Name, subject: Subject, database: &mut Database) {
-        if self.run.call.state.level < Level::FIFTH {
-            return;
-        }
-
-        let is_alone = subject == self.request.object.subject;
-        database.pause_events(if is_alone { events::WHEN_BOUND } else { events::OFF });
-
-        if !events::are_enabled(&database.settings) {
-            self.say(format!(
-                "Database {name} runs no events. To start them: scpctl db set {name} event_scheduler=ON"
-            ));
-        }
     }
 
     fn other_mac(&self, old: Mac) -> Mac {
@@ -253,28 +244,9 @@ impl Adapter<'_> {
         reachable
     }
 
-    /// Removes the background workers from a restored copy, because they would run the original's queued jobs again. A Compose
-    /// file does not say which services are workers, so an application with several Compose services is left stopped instead.
-    fn disable_workers(&self, name: &Name, app: &mut App) {
-        if !app.template.program.is_composed() {
-            for worker in take(&mut app.template.program.services).into_keys() {
-                app.template.env.retain(|variable, _| !variable.contains('/'));
-                self.say(texts::app_does_not_get_worker(&name, &worker).period());
-            }
-        } else if app.template.program.services.len() > 1 {
-            app.power = Power::Stopped;
-            self.say(
-                texts::app_stays_stopped_because_services(&name).colon(&format!("scpctl app start {name}")),
-            );
-        }
-    }
-
-    fn copy_app(&self, name: &Name, app: &mut App) {
-        // Omit the default route if the original application had no host name.
-        let omits_default_route =
-            self.is_proof() || (app.site.omits_default_route && app.site.routes.is_empty());
-        app.site = Site { omits_default_route, ..copy_site(&app.site) };
-
+    /// Below level 5 the state cannot store that a copy is quiet. The copy then loses its cron jobs and a Procfile's workers,
+    /// and stays stopped, because a request can make it send mail.
+    fn disarm(&self, name: &Name, app: &mut App) {
         for (job, cron_job) in take(&mut app.cron) {
             self.say(
                 texts::app_does_not_get_cron(&name, &job, &cron_job.schedule)
@@ -283,22 +255,36 @@ impl Adapter<'_> {
         }
 
         if self.is_proof() {
+            return;
+        }
+
+        if !app.template.program.is_composed() {
+            for worker in take(&mut app.template.program.services).into_keys() {
+                app.template.env.retain(|variable, _| !variable.contains('/'));
+                self.say(texts::app_does_not_get_worker(&name, &worker).period());
+            }
+        }
+
+        app.power = Power::Stopped;
+        self.say(texts::app_stays_stopped_because_services(&name).colon(&format!("scpctl app start {name}")));
+    }
+
+    fn copy_app(&self, name: &Name, app: &mut App) {
+        // Omit the default route if the original application had no host name.
+        let omits_default_route =
+            self.is_proof() || (app.site.omits_default_route && app.site.routes.is_empty());
+        app.site = Site { omits_default_route, ..copy_site(&app.site) };
+
+        if self.is_proof() {
             app.scale = Scale { min: 1, max: 1 };
             app.power = Power::Running;
-        } else if app.template.program.health.kind == HealthKind::Process {
-            app.power = Power::Stopped;
-            self.say(format!("App {name} is a worker, and stays stopped: scpctl app start {name}"));
-        } else {
-            self.disable_workers(name, app);
+        }
+        if self.run.call.state.level < Level::FIFTH {
+            self.disarm(name, app);
         }
 
         let originals = self.addresses_of_databases();
-        if !originals.is_empty() && app.template.databases.is_empty() && app.power == Power::Running {
-            app.power = Power::Stopped;
-            self.say(texts::warning_app_stays_stopped_has(&name).colon(&format!("scpctl app start {name}")));
-        } else if !originals.is_empty()
-            && !app.template.databases.is_empty()
-            && !app.template.program.is_composed()
+        if !originals.is_empty() && !app.template.databases.is_empty() && !app.template.program.is_composed()
         {
             self.say(texts::app_reaches_databases_at_localhost(&name).period());
         }
@@ -334,6 +320,13 @@ impl Adapter<'_> {
             && state.name_of(subject).is_none()
         {
             self.say(texts::warning_public_as_in_backup(&title));
+        }
+
+        if state.level < Level::FIFTH {
+            record.activity = ServiceActivity::Normal;
+        }
+        if record.activity.is_quiet() {
+            self.say_quiet(record);
         }
 
         if let Some(annotations) = &mut record.annotations {
@@ -376,6 +369,15 @@ impl Adapter<'_> {
         }
 
         Ok(())
+    }
+
+    /// Names the command that activates a quiet object. For a copy, one command activates all of it.
+    fn say_quiet(&self, record: &SavedRecord) {
+        let (subject, name) = match &self.request.purpose {
+            Purpose::Copy(new) => (self.request.object.subject, new),
+            Purpose::Return | Purpose::Proof => (record.subject, &record.name),
+        };
+        self.say(texts::restored_quietly(&name).colon(&activation_command(subject, name.as_str())));
     }
 
     fn present(&self, saved: Subject) -> Subject {

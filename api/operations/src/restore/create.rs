@@ -220,6 +220,7 @@ impl Creation {
             annotations: None,
             fence: self.rehearsal.fence,
             protects: false,
+            activity: Default::default(),
             restores: None,
         }
     }
@@ -288,6 +289,7 @@ impl Creation {
             annotations: record.annotations.as_ref().map(annotated),
             fence: self.rehearsal.fence.map(|fence| OperationFence { fills, ..fence }),
             protects: record.is_protected,
+            activity: record.activity,
             restores: Some(Box::new(Restoration { class: record.class, details, last_app })),
             ..self.amended(command)
         })

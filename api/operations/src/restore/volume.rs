@@ -186,6 +186,7 @@ async fn inherit_access_rule(
         annotations: None,
         fence: run.step().fence,
         protects: false,
+        activity: Default::default(),
         restores: Some(Box::new(Restoration { class: None, details: RestoredDetails::None, last_app })),
     };
     run.commit(Command::Amend(Box::new(amend))).await?;

@@ -10,6 +10,7 @@ macro_rules! route {
 }
 
 pub mod access;
+mod activation;
 pub mod annotation;
 pub mod api_token;
 mod approval;
@@ -80,6 +81,7 @@ pub(crate) fn all() -> OpenApiRouter<Server> {
         .merge(compute())
         .merge(residency())
         .merge(trash::all())
+        .merge(activation::all())
         .merge(resource::all())
 }
 

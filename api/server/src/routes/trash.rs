@@ -13,7 +13,7 @@ use scp_api_core::{
     view::project_reference,
 };
 use scp_model::{
-    Command, Kind, Level, ProjectId, Subject,
+    Command, Kind, Level, ProjectId, ServiceActivity, Subject,
     app::{Binding, Template},
     command::{MoveToTrash, PurgeFromTrash, RestoreFromTrash, SetProtection, SetTrashRetention},
     database::Database,
@@ -76,9 +76,12 @@ fn actions(subject: Subject) -> Actions {
     }
 }
 
-/// Makes the next commit protect the object that it creates, if the query requests that.
+/// Makes the object that the next commit creates protected or quiet, if the query requests that.
 pub(super) fn protect_new(call: &mut Call, query: v1::CreateQuery) {
     call.protects = query.protected == Some(true);
+    if query.quiet == Some(true) {
+        call.activity = ServiceActivity::QuietWithProject;
+    }
 }
 
 /// Refuses the creation of an object for which only the trash has the space. Other rejections are left to the commit.
@@ -101,7 +104,7 @@ fn sees_entry(call: &Call, entry: &Resource) -> bool {
     entry.project.is_some_and(|project| call.allowed(read, Scope::Project(project)))
 }
 
-fn may_change(call: &Call, subject: Subject) -> Result<(), Problem> {
+pub(super) fn may_change(call: &Call, subject: Subject) -> Result<(), Problem> {
     call.may(actions(subject).manage, call.state.project_of(subject).map_or(Scope::City, Scope::Project))
 }
 

@@ -158,6 +158,13 @@ scp_model::catalogue! {
     would_leave_backups(object) = "the backups in {object} stay there, and no longer expire";
     would_copy_without_addresses(name) = "the copy {name} gets none of the original's public addresses";
     would_copy_without_jobs(name) = "the copy {name} gets no cron jobs";
+    would_copy_quietly(name) = "the copy {name} is quiet: it sends no mail, runs no jobs and opens no connections until you activate it";
+    would_send_mail(object) = "{object} can send mail";
+    would_open_connections(object) = "{object} can open connections, also to the services of its original if its settings name them";
+    would_start_cron_job(object, job, schedule) = "the job {job} of {object} runs at {schedule}; missed runs are skipped";
+    would_start_workers(object) = "the waiting workers of {object} start";
+    would_run_events(object) = "{object} runs its scheduled events";
+    would_be_activated(object) = "{object} is no longer quiet";
     would_copy_stopped() = "a copied VM stays stopped until you start it";
     would_test_restore(name) = "a backup of {name} is restored into a temporary copy, and tested";
     would_recover_city() = "the lost objects return to the data in their backups";

@@ -320,6 +320,8 @@ scp_model::catalogue! {
     crashed(what, detail) = "{what} crashed: {detail}";
     vm_failed_times_in_row(name, value, why) = "VM {name} failed {value} times in a row; last error: {why}";
     see_where_why() = "See where it is and why";
+    service_is_quiet(service) = "{service} is quiet until it is activated";
+    more_services_are_quiet(count) = "further quiet services: {count}";
     stays(kind, value, detail) = "{kind} {value} stays: {detail}";
     only_when_server_is_off(why) = "only when its server is off: {why}";
     drain_cannot_end(name, detail) = "the drain of {name} cannot end: {detail}";

@@ -56,6 +56,9 @@ pub(super) fn changes(reader: &Reader<'_>, entry: &AuditEntry) -> Vec<String> {
         if amend.protects {
             all.push("protect".to_owned());
         }
+        if amend.activity.is_quiet() {
+            all.push("quiet".to_owned());
+        }
     }
     shortened(all)
 }

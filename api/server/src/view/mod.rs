@@ -1,6 +1,7 @@
 //! Views: pure functions that convert an object of the state to its API representation.
 
 mod access;
+mod activation;
 mod alerts;
 mod app;
 pub(crate) mod app_logins;

@@ -177,6 +177,7 @@ fn notes(state: &State, seen: &Seen) -> Vec<Text> {
         .chain(super::theft::note(state))
         .chain(super::theft::old_keys_note(state))
         .chain(diverged.into_iter().map(Text::from))
+        .chain(super::activation::notes(state, seen))
         .chain(redundancy::notes(state, seen))
         .chain(super::runtimes::notes(state, seen))
         .chain(safeguards::notes(state, seen))

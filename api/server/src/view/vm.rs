@@ -97,6 +97,7 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
             .filter(|migration| migration.phase != MigrationPhase::Done || vm.node() == Some(migration.to))
             .map(|migration| Box::new(super::vm_control::migration(state, migration))),
         protected: vm.is_protected,
+        quiet: state.is_quiet(Subject::Vm(vm.id)),
         labels: labels_of(state, Subject::Vm(vm.id)),
         annotations: annotations_of(state, Subject::Vm(vm.id)),
         generation: vm.generation,

@@ -58,7 +58,7 @@ async fn a_copy_names_what_it_lacks_and_a_removed_target_what_stays() {
     let cases = [
         (RESTORE, copy("vm", "web"), "creates: A copied VM stays stopped"),
         (RESTORE, copy("vm", "web"), "creates: The copy old gets none of the original's public addresses."),
-        (RESTORE, copy("app", "shop"), "creates: The copy old gets no cron jobs."),
+        (RESTORE, copy("app", "shop"), "creates: The copy old is quiet"),
     ];
     check(&city, cases).await;
 

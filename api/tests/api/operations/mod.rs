@@ -9,6 +9,7 @@ mod footprint;
 mod jobs;
 mod kinds;
 mod point_in_time;
+mod quiet;
 mod restores;
 mod saved_points;
 mod upgrades;

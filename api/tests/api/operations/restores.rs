@@ -39,7 +39,7 @@ fn working_once_published(state: &mut State, node: NodeId) {
 }
 
 /// A city with the stopped application `shop`, which has a live release, a share and a database.
-async fn with_shop() -> FakeCity {
+pub(super) async fn with_shop() -> FakeCity {
     let city = add_services(FakeCity::new().await, &FakeJobs::new(1)).await;
     let settings = json!({
         "running": false, "env": { "TOKEN": "s3cret" }, "add_routes": ["shop.example.org"],
@@ -61,7 +61,7 @@ async fn with_shop() -> FakeCity {
 }
 
 /// Runs a restore to its end, and returns its operation.
-async fn restore(city: &FakeCity, user: &str, request: Value) -> Value {
+pub(super) async fn restore(city: &FakeCity, user: &str, request: Value) -> Value {
     let started = city.post(user, RESTORE, request).await.expect(202);
     sleep(Duration::from_secs(8)).await;
     city.get(user, &format!("/v1/operations/{}", started["id"].as_str().expect("an id"))).await.ok()
@@ -79,7 +79,7 @@ fn settings(city: &FakeCity) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_of_an_application_has_its_own_data_and_no_host_name_or_job_of_its_original() {
+async fn a_copy_of_an_application_has_its_own_data_and_no_host_name_or_running_job_of_its_original() {
     let city = with_shop().await;
     back_up(&city.cluster);
 
@@ -105,9 +105,8 @@ async fn a_copy_of_an_application_has_its_own_data_and_no_host_name_or_job_of_it
     };
 
     assert!(is_blocked("ledger") && !is_blocked("old-ledger"));
-    assert!(
-        template.shares().eq([id(Kind::Volume, "old-files")]) && site.routes.is_empty() && cron.is_empty()
-    );
+    assert!(template.shares().eq([id(Kind::Volume, "old-files")]) && site.routes.is_empty());
+    assert!(cron.len() == 1 && state.is_quiet(Subject::Resource(copy.resource.key())));
     assert_eq!((copy.status.live, copy.status.next), (Some(1), None));
     assert!(!format!("{:?}", city.cluster.audit.lock().expect("no panic")).contains("s3cret"));
     assert_eq!(restore(&city, "member", request).await["error"]["code"], "name_taken");

@@ -1,5 +1,6 @@
-//! What commands do alike for objects of every kind: labels, annotations, deletion and the trash.
+//! What commands do alike for objects of every kind: labels, annotations, activation, deletion and the trash.
 
+pub mod activation;
 pub mod annotate;
 pub mod deletion;
 pub mod label;

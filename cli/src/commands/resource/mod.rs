@@ -32,6 +32,7 @@ use scp_client::{
 use crate::{
     app::App,
     commands::object::{
+        activation,
         deletion::{self, Noun, Target},
         label,
     },
@@ -194,7 +195,7 @@ async fn protect<T: Shown>(command: &Protection, app: &App) -> Result<()> {
 
 /// Creates a resource, and protects it if `is_protected`.
 async fn create_protected<T: Shown>(app: &App, order: &T::Create, is_protected: bool) -> Result<Resource<T>> {
-    let query = v1::CreateQuery { protected: is_protected.then_some(true) };
+    let query = v1::CreateQuery { protected: is_protected.then_some(true), quiet: None };
     Ok(app.client().await?.create_with(T::PATH, order, query).await?)
 }
 
@@ -247,7 +248,10 @@ pub fn rows<T: Shown>(all: &[Resource<T>]) -> String {
     let projects = ProjectNames::among(all.iter().filter_map(|resource| resource.project.as_ref()));
     let [first, second, third] = T::COLUMNS;
     let rows = all.iter().map(|resource| {
-        let [first, second, third] = resource.spec.columns();
+        let [mut first, second, third] = resource.spec.columns();
+        if resource.quiet {
+            first.push_str(activation::MARK);
+        }
         let project = resource.project.as_ref().map(|project| projects.of(project)).unwrap_or_default();
         let cells = [resource.name.clone(), first, second, third, project, resource.id.clone()];
         verdict::Row { cells, verdict: resource.verdict.as_deref() }
@@ -265,6 +269,7 @@ pub fn show<T: Shown>(resource: &Resource<T>) -> String {
             .chain(resource.spec.details())
             .chain([("created", resource.created_at.to_string())])
             .chain(deletion::row(resource.protected))
+            .chain(resource.quiet.then(|| activation::row(T::PATH, &resource.name)))
             .chain(label::row(&resource.labels))
             .chain(super::object::annotate::rows(resource.annotations.as_ref())),
     )

@@ -134,7 +134,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
         // The client chooses the ID, so that a retry after a lost response creates the same VM.
         let id = Some(uuid::Uuid::now_v7().to_string());
         let request = v1::VmCreate { id, name: name.clone(), ..base.clone() };
-        let query = v1::CreateQuery { protected: order.protect.then_some(true) };
+        let query = v1::CreateQuery { protected: order.protect.then_some(true), quiet: None };
 
         match client.create_with::<v1::Vm>("vms", &request, query).await {
             Ok(vm) => {

@@ -20,7 +20,7 @@ use scp_client::v1;
 use crate::{
     app::App,
     commands::{
-        object::{deletion, label},
+        object::{activation, deletion, label},
         resource::verdict,
     },
     error::{CliError, Exit, Result},
@@ -341,10 +341,11 @@ pub fn rows(vms: &[v1::Vm]) -> String {
     let rows = vms.iter().map(|vm| {
         // These marks have no spaces, so that scripts find the other columns where they expect them.
         let locked = if vm.locked { ",locked" } else { "" };
+        let quiet = if vm.quiet { activation::MARK } else { "" };
         let pending = if vm.resources_until_start.is_some() { "(pending)" } else { "" };
         let cells = [
             vm.name.clone(),
-            format!("{}{locked}", known_phase(vm)),
+            format!("{}{locked}{quiet}", known_phase(vm)),
             vm.node.as_ref().map(|node| node.name.clone()).unwrap_or_default(),
             format!("{}{pending}", vm.flavor),
             vm.image.name.clone(),
@@ -411,6 +412,7 @@ pub fn show(vm: &v1::Vm) -> String {
         about
             .into_iter()
             .chain(deletion::row(vm.protected))
+            .chain(vm.quiet.then(|| activation::row("vms", &vm.name)))
             .chain(control::rows(vm))
             .chain(hardware::rows(&vm.hardware))
             .chain(forwards(vm))

@@ -412,7 +412,7 @@ impl Builder<'_> {
 
             let filter = PortFilter {
                 is_disabled: state.is_port_disabled(port),
-                egress: state.egress_of(port),
+                egress: state.egress_of(resource.id, port),
                 pairs,
                 has_any_mac: port.options.has_no_port_security,
             };

@@ -7,6 +7,7 @@ mod city;
 mod instances;
 mod nodes;
 mod persistent;
+mod quiet;
 mod releases;
 #[path = "../../../scheduler/tests/town/mod.rs"]
 mod town;

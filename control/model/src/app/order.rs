@@ -54,9 +54,13 @@ pub struct EnsureInstance {
     /// conflict policy. If `None`, the files are used as they are.
     #[serde(default)]
     pub merge: Option<Conflicts>,
-    /// The instance belongs to a test restore, so it can reach neither the mail relay nor the router.
+    /// The instance belongs to a test restore. It has the original's host names, so it must not reach the router. Its workers
+    /// run although it is quiet, because they are tested too.
     #[serde(default)]
     pub is_isolated: bool,
+    /// The instance starts [quiet](crate::ServiceActivity): its mail is refused and its workers wait, until its node lists it as active.
+    #[serde(default)]
+    pub is_quiet: bool,
     /// The service whose image, variables and mounts the instance uses.
     #[serde(default)]
     pub service: Option<Name>,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ImageId, Kind, Name, ResourceId, ResourceKey, Since, Subject, UserId, VmId,
+    ImageId, Kind, Name, ResourceId, ResourceKey, ServiceActivity, Since, Subject, UserId, VmId,
     app::LastApp,
     compliance::residency::{DataClass, DataRules},
     encryption::secret::{HasSecrets, Replace},
@@ -39,6 +39,8 @@ pub struct SavedRecord {
     pub annotations: Option<Annotations>,
     pub class: Option<DataClass>,
     pub is_protected: bool,
+    #[serde(default, skip_serializing_if = "ServiceActivity::is_normal")]
+    pub activity: ServiceActivity,
     pub made_for: Option<VmId>,
     /// For an application: the archive with the code of its live release. `spec` contains the template of the same release.
     pub code: Option<ImageId>,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Command;
 use crate::{
-    Since, Subject,
+    ServiceActivity, Since, Subject,
     backup::saved::Restoration,
     operation::OperationFence,
     released::command::Amended,
@@ -35,4 +35,13 @@ pub struct Amend {
     /// Set if the command creates the object from a backup.
     #[serde(default, with = "Since::<4>")]
     pub restores: Option<Box<Restoration>>,
+    /// If quiet, the service becomes so in the same commit. Otherwise it stays as it is.
+    #[serde(default, with = "Since::<5>")]
+    pub activity: ServiceActivity,
+}
+
+/// Ends the [quiet](ServiceActivity) of a VM, a database, an application with its databases, or all services of a project.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Activate {
+    pub subject: Subject,
 }

@@ -199,6 +199,7 @@ commands! {
         ChangeTarget(Box<ChangeTarget>) = 245,
         ReportTarget(Box<ReportTarget>) = 246,
         NoteLogins(Box<NoteLogins>) = 247,
+        Activate(Activate) = 248,
         ResumeApiToken(ResumeApiToken) = 249,
         NoteApprovalMail(NoteApprovalMail) = 250,
     }

@@ -1,26 +1,23 @@
-//! Whether MariaDB runs its scheduled events. A restored copy does not, because an event could delete the rescued rows again.
+//! Whether MariaDB runs its scheduled events. A quiet copy does not, because an event could delete the rescued rows again.
 
 use super::{Database, Engine, settings::Settings};
+use crate::ServiceActivity;
 
 pub const SETTING: &str = "event_scheduler";
 pub const ON: &str = "ON";
 pub const OFF: &str = "OFF";
-/// Like [`OFF`], but the state removes this value when an application is bound to the database.
-pub const WHEN_BOUND: &str = "WHEN_BOUND";
 
 pub fn are_enabled(settings: &Settings) -> bool {
     settings.get(SETTING).is_none_or(|value| value == ON)
 }
 
 impl Database {
-    /// Pauses the events with [`OFF`] or [`WHEN_BOUND`], unless the owner has turned them off.
-    pub fn pause_events(&mut self, value: &str) {
-        if self.engine == Engine::Mysql && self.settings.get(SETTING).is_none_or(|present| present != OFF) {
-            self.settings.insert(SETTING.into(), value.into());
+    /// The settings that the engine gets. The owner's own stay as they are, and apply again after the activation.
+    pub fn settings_for(&self, activity: ServiceActivity) -> Settings {
+        let mut settings = self.effective_settings();
+        if self.engine == Engine::Mysql && activity.is_quiet() {
+            settings.insert(SETTING.into(), OFF.into());
         }
-    }
-
-    pub fn events_await_binding(&self) -> bool {
-        self.settings.get(SETTING).is_some_and(|value| value == WHEN_BOUND)
+        settings
     }
 }

@@ -99,7 +99,7 @@ const SQL_MODES: &[&str] = &[
 ];
 
 const MARIADB: &[Setting] = &[
-    live(events::SETTING, Values::OneOf(&[events::ON, events::OFF, events::WHEN_BOUND]), events::ON),
+    live(events::SETTING, Values::OneOf(&[events::ON, events::OFF]), events::ON),
     live("group_concat_max_len", Values::Size { min_kib: 1, share: 16 }, "1MB"),
     live("innodb_lock_wait_timeout", Values::Number { min: 1, max: 3_600 }, "50"),
     live("join_buffer_size", Values::Size { min_kib: 128, share: 32 }, "256kB"),

@@ -7,6 +7,7 @@
 //! ```
 //! `apply` allocates the values that a request leaves open (an address, a number), so that none is allocated twice.
 
+pub mod activity;
 pub mod annotation;
 pub mod label;
 pub mod trash;
@@ -15,7 +16,7 @@ use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use self::trash::Trashed;
+use self::{activity::ServiceActivity, trash::Trashed};
 use crate::{
     Name, ProjectId, ResourceId, Since, Text, Timestamp, VmId,
     app::{App, LastApp, settings::AppSettings},
@@ -53,6 +54,8 @@ pub struct Resource {
     /// changes or is deleted.
     #[serde(default, with = "Since::<5>")]
     pub last_app: Option<Box<LastApp>>,
+    #[serde(default, with = "Since::<5>")]
+    pub activity: ServiceActivity,
 }
 
 impl Resource {

@@ -12,7 +12,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ImageId, Kind, Name, ResourceId, ResourceKey, Since, Subject, Timestamp, VmId,
+    ImageId, Kind, Name, ResourceId, ResourceKey, ServiceActivity, Since, Subject, Timestamp, VmId,
     resource::{Of, Resource, Spec},
     vm::{VmSpec, hardware::FirmwareStores},
     volume::Volume,
@@ -51,6 +51,8 @@ pub struct DeletedVm {
     /// The VM's additional volumes, in the guest's order.
     #[serde(default, with = "Since::<4>")]
     pub disks: Vec<FormerDisk>,
+    #[serde(default, with = "Since::<5>")]
+    pub activity: ServiceActivity,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ImageId, Name, ResourceId, Timestamp,
+    ImageId, Name, ResourceId, ServiceActivity, Timestamp,
     command::VmSize,
     network::spec::NewPort,
     node::processor::GuestCpu,
@@ -47,6 +47,8 @@ pub struct VmControl {
     /// The guest is powered off without a shutdown. The next start clears this flag.
     #[serde(default, with = "crate::Since::<4>")]
     pub is_stop_forced: bool,
+    #[serde(default, with = "crate::Since::<5>")]
+    pub activity: ServiceActivity,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

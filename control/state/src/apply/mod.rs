@@ -31,6 +31,7 @@
 //!
 //! Adding a command: see docs/guides/add-a-command.md.
 
+mod activity;
 mod app;
 pub mod backup;
 mod check;
@@ -293,7 +294,7 @@ fn effect(command: &Command) -> &dyn Effect {
         AllowDatabaseExtension CorrectTime SetDataClass SetLegalBasis RemoveDisk RevokeApiToken ResumeApiToken
         RecordApiTokenUse ApproveJoin SetJoinApproval RevertVm AcceptReplica MoveToTrash
         RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
-        CancelTask ServeShare MoveRouterAddress EndSession SetTotp UseSecondFactor;
+        Activate CancelTask ServeShare MoveRouterAddress EndSession SetTotp UseSecondFactor;
         boxed:
         RequestApproval ChangeVault ReportVault ChangeTarget ReportTarget
         DealSecret SealSecrets ReplaceAuthority StepDatabase ChangeOperation

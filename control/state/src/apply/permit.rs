@@ -147,6 +147,7 @@ fn speaker(command: &Command) -> Speaker {
         | Command::PurgeFromTrash(_)
         | Command::SetTrashRetention(_)
         | Command::SetProtection(_)
+        | Command::Activate(_)
         | Command::SetDormant(_)
         | Command::DeleteArchive(_)
         | Command::StepApp(_)

@@ -302,6 +302,7 @@ fn settings(state: &State, command: &Command) -> Option<AuditSettings> {
         | Command::ChangeOperation(_)
         | Command::ReportTarget(_)
         | Command::NoteLogins(_)
+        | Command::Activate(_)
         | Command::ResumeApiToken(_) => None,
     }
 }

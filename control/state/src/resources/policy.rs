@@ -46,9 +46,32 @@ impl State {
         if app.spec.site.access.is_public() { None } else { Some(default.id) }
     }
 
+    /// The connections that a port's guest may open. `None` allows all. A quiet guest gets those rules of its security
+    /// groups that lead to its own services.
+    pub fn egress_of(&self, id: ResourceId, port: &Port) -> Option<Policy> {
+        let of_groups = self.egress_of_groups(port);
+        let Some(reachable) = self.reachable_while_quiet(id, port) else { return of_groups };
+
+        let mut rules = BTreeSet::new();
+        for rule in of_groups.map_or_else(everything, |policy| policy.rules) {
+            let members = rule.from.group().map(|group| self.members_of(group)).unwrap_or_default();
+            let is_allowed = |address: &IpAddr| match rule.from {
+                Source::Range(range) => range.contains(*address),
+                Source::Group(_) => members.contains(address),
+                Source::GroupIn(_, family) => {
+                    members.contains(address) && family.everything().contains(*address)
+                }
+            };
+            let allowed = reachable.iter().copied().filter(is_allowed);
+            rules.extend(allowed.map(|address| Rule { from: Source::Range(address.into()), ..rule }));
+        }
+
+        Some(Policy { rules })
+    }
+
     /// The connections that a port's security groups let its guest open. `None` allows all, as without any
     /// group.
-    pub fn egress_of(&self, port: &Port) -> Option<Policy> {
+    fn egress_of_groups(&self, port: &Port) -> Option<Policy> {
         let mut rules = BTreeSet::new();
         for group in port.groups.iter().filter_map(|id| self.spec_of::<SecurityGroup>(*id)) {
             if !group.restricts_egress {

@@ -321,7 +321,7 @@ impl State {
             return Some(Trace::NoWay(why));
         }
 
-        let egress = self.egress_of(port)?;
+        let egress = self.egress_of(id, port)?;
         let rule = allowed_by(&egress, &self.members_for(&egress.rules), Packet { from: to, payload });
         let node = port.vm.and_then(|vm| self.node_of(vm));
         rule.is_none().then_some(Trace::NoEgressRule { port: id, node, to })

@@ -29,6 +29,7 @@ fn a_link_holds_no_totp_secret_and_no_blob() {
         annotations: None,
         fence: None,
         protects: false,
+        activity: Default::default(),
         restores: None,
     };
 

@@ -21,7 +21,7 @@ const IMAGE_BUNDLE: &str = "image-certificates.crt";
 
 pub(super) fn read(instance: &Instance) -> City {
     let mut city: City = read_json(&instance.spec.config.city()).ok().flatten().unwrap_or_default();
-    if instance.spec.order.is_isolated || crate::bridge::is_confined(&instance.spec.order) {
+    if crate::bridge::is_confined(&instance.spec.order) {
         city.mail = None;
     }
     city

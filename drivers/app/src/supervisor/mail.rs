@@ -198,6 +198,9 @@ impl Queue for Instance {
                 why: format!("it is larger than {} MiB", MAIL_BYTES_MAX >> 20),
             });
         }
+        if self.is_quiet() {
+            return Err(temporary(self.quiet_reason()));
+        }
         if city::read(self).mail.is_none() {
             return Err(temporary(NO_RELAY.into()));
         }

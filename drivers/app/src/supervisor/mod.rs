@@ -20,6 +20,7 @@ mod net;
 mod patience;
 mod persistent;
 mod proxy;
+mod quiet;
 pub(crate) mod relay;
 mod sandbox;
 mod service;

@@ -50,6 +50,10 @@ const EXIT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Runs and monitors the web process. Returns only if it does not become healthy.
 pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun> {
+    if instance.spec.order.program.health.kind == HealthKind::Process {
+        instance.await_activation().await?;
+    }
+
     let sandbox = &prepared.sandbox;
     let process = &prepared.launch.process;
     instance.log.note(&format!("starting release {}", instance.spec.order.release));

@@ -153,6 +153,7 @@ impl Node {
             persistence: None,
             merge: None,
             is_isolated: false,
+            is_quiet: false,
             service: None,
         };
 

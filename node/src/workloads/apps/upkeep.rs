@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use scp_host::replaced::packages_changed_at;
-use scp_model::{Digest, Kind, NodeId, ResourceId, app::order::InstanceRun};
+use scp_model::{Digest, Kind, NodeId, ResourceId, Unit, app::order::InstanceRun};
 use scp_state::State;
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 
@@ -76,6 +76,14 @@ impl Upkeep {
         self.apps.instances.set_city(&scp_app::City { mail, ca_pem, proxy_exceptions })
     }
 
+    fn publish_activity(&self, state: &State) -> std::io::Result<()> {
+        let active = state.units_on(self.me).filter_map(|unit| match unit {
+            Unit::Instance(key) if !state.is_instance_quiet(key) => Some(key),
+            _ => None,
+        });
+        self.apps.instances.set_active(&active.collect())
+    }
+
     /// Connects starting instances to their networks, because the previous `scpd` may have exited between
     /// starting an instance and connecting it.
     async fn connect_starting(&self, state: &State) -> Result<()> {
@@ -117,6 +125,7 @@ impl Service for Upkeep {
         }
         if state.resources_of(Kind::AppSettings).next().is_some() {
             self.publish_settings(&state).context("instances get no settings")?;
+            self.publish_activity(&state).context("quiet instances are not activated")?;
         }
 
         if self.cleaned_at.is_some_and(|at| at.elapsed() < CLEAN_INTERVAL) {

@@ -3,6 +3,7 @@ import type { Texts } from ".";
 
 export const texts = {
   "Access from outside": ["Acesso do exterior", "Acceso desde el exterior", "Πρόσβαση από έξω"],
+  Activate: ["Ativar", "Activar", "Ενεργοποίηση"],
   "Add an inner database": [
     "Adicionar uma base de dados interna",
     "Añadir una base de datos interna",
@@ -47,6 +48,7 @@ export const texts = {
     "En dos servidores, mientras haya una réplica activa",
     "Σε δύο διακομιστές, όσο λειτουργεί ένα αντίγραφο",
   ],
+  Quiet: ["Em silêncio", "En silencio", "Σε σίγαση"],
   "Reachable from outside its network": [
     "Acessível de fora da sua rede",
     "Accesible desde fuera de su red",

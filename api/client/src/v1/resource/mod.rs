@@ -39,6 +39,9 @@ pub struct Resource<T> {
     /// A protected resource cannot be deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub protected: bool,
+    /// A quiet service sends no mail, runs no cron jobs, workers or events, and opens no connections until it is activated.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub quiet: bool,
     /// User-defined labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

@@ -122,4 +122,6 @@ pub struct Protection {
 pub struct CreateQuery {
     /// Protect the new object against deletion.
     pub protected: Option<bool>,
+    /// Create an application, a database or a VM quiet, as a part of a copied project.
+    pub quiet: Option<bool>,
 }

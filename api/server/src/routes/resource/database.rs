@@ -390,7 +390,7 @@ impl Made for Database {
             kept_moments: BTreeSet::new(),
             defaults: settings::defaults(look.state, engine, source),
             locale: invalid.take("locale", settings::locale(body.locale.as_deref(), source))?,
-            settings: source.map(|source| settings::of_copy(look.state, source)).unwrap_or_default(),
+            settings: source.map(|source| source.settings.clone()).unwrap_or_default(),
             encryption: match body.encrypted.unwrap_or(look.state.keys.is_enabled()) {
                 true => Encryption::FromCreation,
                 false => Encryption::Off,

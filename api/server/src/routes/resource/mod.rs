@@ -211,6 +211,7 @@ fn shown_as<T: Served>(state: &State, resource: &Resource) -> Option<v1::Resourc
         project: resource.project.map(|project| project_reference(state, project)),
         generation: resource.generation,
         protected: resource.is_protected,
+        quiet: state.is_quiet(Subject::Resource(resource.key())),
         labels: labels_of(state, Subject::Resource(resource.key())),
         annotations: annotations_of(state, Subject::Resource(resource.key())),
         created_at: resource.created_at.into(),

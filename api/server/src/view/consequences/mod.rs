@@ -10,6 +10,7 @@
 //! - The steps of an operation do not run in a dry run. Its consequences are derived from its record.
 
 mod access;
+mod activation;
 mod apps;
 mod backups;
 mod city;
@@ -60,6 +61,7 @@ pub(crate) fn between(call: &Call, before: &State, after: &State) -> Vec<v1::Con
     volumes::report(&mut out);
     databases::report(&mut out);
     apps::report(&mut out);
+    activation::report(&mut out, &differing);
     networks::report(&mut out, &differing);
     backups::report(&mut out, &differing);
     operations::report(&mut out);

@@ -1,7 +1,7 @@
 //! Operations that start or are cancelled. Their steps have not run, so the consequences follow from their records.
 
 use scp_model::{
-    Kind, ProjectId, Subject,
+    Kind, Level, ProjectId, Subject,
     app::App,
     backup::target::SavedKind,
     command::{DatabaseStep, StepDatabase},
@@ -153,7 +153,12 @@ fn report_copy(out: &mut Report<'_>, work: &Workflow) {
     if matches!(kind, SavedKind::App | SavedKind::Vm | SavedKind::Database | SavedKind::Project) {
         out.add_general(Effect::Creates, texts::would_copy_without_addresses(&work.name));
     }
-    if matches!(kind, SavedKind::App | SavedKind::Project) {
+    let can_be_quiet = out.after.level >= Level::FIFTH;
+    if can_be_quiet
+        && matches!(kind, SavedKind::App | SavedKind::Vm | SavedKind::Database | SavedKind::Project)
+    {
+        out.add_general(Effect::Creates, texts::would_copy_quietly(&work.name));
+    } else if matches!(kind, SavedKind::App | SavedKind::Project) {
         out.add_general(Effect::Creates, texts::would_copy_without_jobs(&work.name));
     }
     if matches!(kind, SavedKind::Vm | SavedKind::Project) {

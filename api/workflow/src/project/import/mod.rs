@@ -28,7 +28,7 @@ use scp_client::{
     client::{Client, ClientError},
     v1::{self, Resource, ResourceKind},
 };
-use scp_model::texts as terms;
+use scp_model::{Level, texts as terms};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
@@ -156,6 +156,8 @@ struct Import<'a> {
     /// The destination project in this city.
     project: v1::Project,
     mark: &'a str,
+    /// Whether the city can store that a service is quiet. If not, VMs and applications stay stopped instead.
+    can_be_quiet: bool,
     /// The differences from the export that the steps have found so far.
     notes: Mutex<Vec<String>>,
 }
@@ -190,18 +192,6 @@ impl<'a, T: ResourceKind> From<&'a Resource<T>> for Head<'a> {
     }
 }
 
-/// Wraps a resource kind so that its requests are untyped JSON, to which labels can be added.
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(transparent)]
-struct Labelled<T>(T);
-
-impl<T: ResourceKind> ResourceKind for Labelled<T> {
-    const PATH: &'static str = T::PATH;
-    const WORD: &'static str = T::WORD;
-    type Create = Value;
-    type Change = Value;
-}
-
 /// Returns a function for `map_err` that names the object whose import failed.
 fn within(kind: &str, name: &str) -> impl FnOnce(Error) -> Error {
     let object = format!("{kind} {name}");
@@ -217,7 +207,18 @@ impl<'a> Import<'a> {
         let source = &request.description;
         let mark = request.mark.as_str();
         let project = client.get_project(&request.project).await?;
-        Ok(Self { request, files, host, client, source, project, mark, notes: Mutex::default() })
+        let can_be_quiet = client.status().await?.level >= Level::FIFTH.0;
+        Ok(Self {
+            request,
+            files,
+            host,
+            client,
+            source,
+            project,
+            mark,
+            can_be_quiet,
+            notes: Mutex::default(),
+        })
     }
 
     /// Imports all objects. Ports come before databases and shares, which could otherwise take their
@@ -263,7 +264,31 @@ impl<'a> Import<'a> {
             let rollout = self.roll_out(app).await.map_err(within("app", &app.name));
             outcome = outcome.and(rollout);
         }
+
+        self.say_how_to_activate();
         outcome
+    }
+
+    fn say_how_to_activate(&self) {
+        let project = &self.project.name;
+        if self.can_be_quiet {
+            self.host.say(format!(
+                "The imported services are quiet: they send no mail, run no jobs and open no connections. \
+                 When the original has stopped: scpctl activate project {project}"
+            ));
+        } else if !self.request.stopped {
+            self.warn("VMs and applications stay stopped, because this city cannot keep them quiet before its upgrade".into());
+        }
+    }
+
+    fn starts_nothing(&self) -> bool {
+        self.request.stopped || !self.can_be_quiet
+    }
+
+    /// The query that creates an object of a collection, which is quiet if it is a service.
+    fn creation_query(&self, collection: &str) -> v1::CreateQuery {
+        let is_service = [v1::App::PATH, v1::Database::PATH, "vms"].contains(&collection);
+        v1::CreateQuery { quiet: (is_service && self.can_be_quiet).then_some(true), ..Default::default() }
     }
 
     /// Whether an earlier import of this export left VMs or volumes, which make undoing this import unsafe. Such a VM
@@ -391,10 +416,10 @@ impl<'a> Import<'a> {
         let create = |id: String| {
             let mut request = request.clone();
             request["id"] = json!(id);
-            async move { self.client.create_resource::<Labelled<T>>(&request).await }
+            let query = self.creation_query(T::PATH);
+            async move { self.client.create_with::<Resource<T>>(T::PATH, &request, query).await }
         };
-        let created = self.create_with_id(request["id"].as_str(), create).await?;
-        Ok(self.client.get_resource(&created.id, None).await?)
+        self.create_with_id(request["id"].as_str(), create).await
     }
 
     /// Creates the object if it is missing. Returns `None` if it is already complete.

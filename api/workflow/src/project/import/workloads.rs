@@ -102,7 +102,9 @@ impl Import<'_> {
                 let request = self.vm_request(source, &disks).await?;
                 let create = |id: String| {
                     let request = v1::VmCreate { id: Some(id), ..request.clone() };
-                    async move { self.client.create_vm(&request).await }
+                    async move {
+                        self.client.create_with::<v1::Vm>("vms", &request, self.creation_query("vms")).await
+                    }
                 };
                 self.create_with_id(Some(&source.id), create).await?
             }
@@ -189,7 +191,7 @@ impl Import<'_> {
             anti_affinity: source.anti_affinity.clone(),
             affinity: source.affinity.clone(),
             restart: source.restart,
-            power: if self.request.stopped { v1::Power::Stopped } else { source.power },
+            power: if self.starts_nothing() { v1::Power::Stopped } else { source.power },
             ports: ports
                 .map(|port| v1::VmPort { port: Some(port.name.clone()), ..Default::default() })
                 .collect(),
@@ -290,7 +292,7 @@ impl Import<'_> {
 
         let variables = self.request.app_variables.get(&source.name).into_iter().flatten();
         let is_stopped =
-            self.request.stopped || matches!(spec.phase, v1::AppPhase::Stopped | v1::AppPhase::Stopping);
+            self.starts_nothing() || matches!(spec.phase, v1::AppPhase::Stopped | v1::AppPhase::Stopping);
         Ok(v1::AppChange {
             package: Some(package),
             // Do not build the exported release again, because a second build could install other versions of its dependencies.

@@ -211,8 +211,8 @@ fn explain(rebuilt: &LocalRebuilt, args: &Args, app: &App) {
 
     if args.rehearsal {
         app.out.talk(
-            "This is a rehearsal: it writes to no backup target, and sends no alerts. Its applications and VMs will run, with \
-             their addresses, cron jobs and mail: keep these servers off the original's networks.",
+            "This is a rehearsal: it writes to no backup target, and sends no alerts. Its services are quiet: they send no \
+             mail, run no jobs and open no connections. They have the original's addresses, so keep these servers off its networks.",
         );
     }
 

@@ -131,7 +131,6 @@ impl Change<'_> {
     pub(super) fn change_app(&mut self, id: ResourceId) {
         let app = self.state.spec_of::<App>(id).expect(KNOWN).clone();
         let now = self.now();
-        self.resume_events(&app.template);
 
         let status = self.app_status(id);
         status.wanted = status.wanted.clamp(app.scale.min, app.scale.max);

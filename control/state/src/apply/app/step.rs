@@ -171,6 +171,7 @@ pub(super) fn promote(change: &mut Change<'_>, app: ResourceId) {
     }
 
     change.app_event(app, AppEvent::ReleaseLive { release });
+    change.activate_databases_of(app);
 }
 
 fn run_cron(change: &mut Change<'_>, step: &StepApp, job: &Name, due: Timestamp) {

@@ -1,11 +1,9 @@
-//! The extension allow list, paused events, and the restart order of database members. Members see changes only with a new revision.
+//! The extension allow list, and the restart order of database members. Members see changes only with a new revision.
 
 use scp_model::{
-    EventKind, Kind, Level, Rejection, ResourceId, ResourceKey, Subject,
-    app::Template,
+    EventKind, Rejection, ResourceId, Subject,
     command::AllowDatabaseExtension,
-    database::{Database, NAMES_MAX, events},
-    resource::Spec,
+    database::{Database, NAMES_MAX},
 };
 
 use crate::apply::{Change, Effect, Verdict, check::at_most};
@@ -38,24 +36,6 @@ impl Effect for AllowDatabaseExtension {
 }
 
 impl Change<'_> {
-    /// Starts the events of the restored copies that an application is bound to.
-    pub(in crate::apply) fn resume_events(&mut self, template: &Template) {
-        if self.state.level < Level::FIFTH {
-            return;
-        }
-
-        for binding in template.databases.values() {
-            let database = self.state.spec_of::<Database>(binding.database);
-            if let Some(mut database) = database.filter(|database| database.events_await_binding()).cloned() {
-                database.settings.remove(events::SETTING);
-                self.respec(
-                    ResourceKey { kind: Kind::Database, id: binding.database },
-                    Spec::Database(database),
-                );
-            }
-        }
-    }
-
     pub(super) fn pass_restart_on(&mut self, id: ResourceId) {
         let Some(status) = self.state.storage.databases.get(&id) else { return };
         let next = self.state.member_to_restart(id, status);

@@ -69,6 +69,9 @@ fn amend(amendment: &Amend, change: &mut Change<'_>) -> Verdict {
                 if is_there { Age::Existing } else { Age::New },
             )?;
         }
+        if amendment.activity.is_quiet() && change.state.name_of(amendment.subject).is_some() {
+            change.set_activity(amendment.subject, amendment.activity);
+        }
         if amendment.protects {
             SetProtection { subject: amendment.subject, is_protected: true }.apply(change)?;
         }

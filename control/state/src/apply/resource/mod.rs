@@ -8,7 +8,7 @@ pub(super) mod trash;
 use std::{collections::BTreeSet, sync::Arc};
 
 use scp_model::{
-    EventKind, Kind, Name, ProjectId, Rejection, ResourceKey, Subject, Unit, VmId,
+    EventKind, Kind, Name, ProjectId, Rejection, ResourceKey, ServiceActivity, Subject, Unit, VmId,
     backup::schedule::BackupSchedule,
     command::{ChangeResource, CreateResource, DeleteResource, SetResourceQuota},
     compliance::holding::Holding,
@@ -238,6 +238,8 @@ impl Change<'_> {
 
         let created_at = self.now();
         let last_app = self.state.last_app_of_origin(&spec, project).map(Box::new);
+        let is_copy = matches!(&spec, Spec::Database(database) if database.from.is_some());
+        let is_quiet = is_copy && self.state.level >= scp_model::Level::FIFTH;
         let resource = Resource {
             id,
             name: name.clone(),
@@ -249,6 +251,7 @@ impl Change<'_> {
             is_protected: false,
             trashed: None,
             last_app,
+            activity: if is_quiet { ServiceActivity::Quiet } else { ServiceActivity::Normal },
         };
 
         let key = resource.key();

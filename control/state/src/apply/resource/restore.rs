@@ -86,6 +86,7 @@ impl Change<'_> {
         let restored = self.state.compute.vms.get_mut(&id).expect("the VM was inserted above");
         restored.created_at = vm.created_at;
         restored.control.stores = vm.stores.clone();
+        restored.control.activity = vm.activity;
         if vm.has_nesting {
             self.state.compute.nesting.insert(Subject::Vm(id));
         }

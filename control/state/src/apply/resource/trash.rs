@@ -252,6 +252,7 @@ impl Change<'_> {
             attached: devices.filter(|device| device.made_for != Some(id)).map(Resource::key).collect(),
             floating_ips: floating_ips.collect(),
             disks,
+            activity: vm.control.activity,
         };
         self.trash_resource(ResourceKey { kind: Kind::Volume, id: root }, Some(deleted));
     }

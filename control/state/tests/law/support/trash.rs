@@ -1,4 +1,4 @@
-//! Script commands: `trash KIND NAME`, `restore KIND NAME name=OTHER`, `purge KIND NAME`, `protect KIND NAME`.
+//! Script commands: `trash KIND NAME`, `restore KIND NAME name=OTHER`, `purge KIND NAME`, `protect KIND NAME`, `activate KIND NAME`.
 
 use scp_model::{
     Command, Kind, ProjectId, ResourceKey, Subject, VmId, command::*, resource::trash::PurgeReason,
@@ -24,6 +24,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             let is_protected = line.verb == "protect";
             Command::SetProtection(SetProtection { subject: subject(world, line), is_protected })
         }
+        "activate" => Command::Activate(Activate { subject: subject(world, line) }),
         "retention" => {
             let project = ProjectId::from_u128(world.number("project", line.subject(0)));
             Command::SetTrashRetention(SetTrashRetention {

@@ -73,7 +73,7 @@ fn amended(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
     let (subject, command, actor) = if line.verb == "label" {
         let actor = actor(world, "user:root");
         (residency::subject(world, line), None, actor)
-    } else if ["labels", "tag", "description", "step-of", "protects"]
+    } else if ["labels", "tag", "description", "step-of", "protects", "quiet"]
         .iter()
         .any(|key| line.setting(key).is_some())
     {
@@ -96,6 +96,11 @@ fn amended(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
             annotations,
             fence,
             protects,
+            activity: if line.setting("quiet").is_some() {
+                scp_model::ServiceActivity::Quiet
+            } else {
+                Default::default()
+            },
             restores: None,
         })),
         actor,

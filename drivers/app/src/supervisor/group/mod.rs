@@ -9,7 +9,7 @@ mod roster;
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::Path,
     sync::Arc,
@@ -96,16 +96,26 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<(Group<'_>, Arc<Syncer>
         relay::listen(instance, &files).context("cannot listen for the services")?;
     }
 
+    let mut servers = BTreeSet::new();
     for (name, service) in &order.program.services {
-        if let Some((_, config)) = image_of(&bundle, service)?
-            && let Some(reference) = config.reference
-        {
+        let Some((_, config)) = image_of(&bundle, service)? else { continue };
+        // A cache or a search index has an image of its own with a port. A worker has no port, or the web service's image.
+        let users = order.program.services.values().filter(|other| other.image == service.image).count();
+        if users == 1 && !config.tcp_ports().is_empty() {
+            servers.insert(name.clone());
+        }
+        if let Some(reference) = config.reference {
             images.insert(name.clone(), reference);
         }
     }
 
     let mut roster = Roster::new(&order.program, Instant::now());
     roster.is_live = order.waits_for_services;
+    if instance.holds_workers() {
+        for worker in roster.hold_workers(&servers) {
+            instance.log.note(&format!("service {worker} waits: {}", instance.quiet_reason()));
+        }
+    }
 
     let stopping_since = Cell::new(None);
     let changed = Notify::new();
@@ -154,6 +164,10 @@ impl Group<'_> {
     async fn report(&self) -> InstanceRun {
         let mut reported = None;
         loop {
+            if !self.instance.holds_workers() {
+                self.roster.borrow_mut().release_workers();
+            }
+
             let run = self.roster.borrow_mut().state(Instant::now());
             if matches!(run, InstanceRun::Failed { .. }) {
                 return run;

@@ -46,6 +46,8 @@ struct SupervisedService {
     service: Service,
     /// Whether another service waits for this service to complete.
     is_one_shot: bool,
+    /// The service is a worker of a quiet application. It does not start, and nothing waits for it.
+    is_held: bool,
     phase: Phase,
     since: Instant,
     /// The service's process has been started at least once.
@@ -70,7 +72,7 @@ impl SupervisedService {
 
     fn is_ready(&self, now: Instant) -> bool {
         let runs = self.phase == Phase::Running && (self.crashes == 0 || self.is_settled(now));
-        self.phase == Phase::Completed || runs && !self.is_one_shot
+        self.is_held || self.phase == Phase::Completed || runs && !self.is_one_shot
     }
 
     fn meets(&self, condition: StartCondition) -> bool {
@@ -106,6 +108,7 @@ impl Roster {
             let member = SupervisedService {
                 service,
                 is_one_shot: program.services.values().any(awaits),
+                is_held: false,
                 phase: Phase::Waiting,
                 since: now,
                 has_run: false,
@@ -123,6 +126,25 @@ impl Roster {
             has_started: false,
             has_served: false,
         }
+    }
+
+    /// Holds back the services that visitors do not need, and returns them. Visitors need the routed service, the `servers`,
+    /// and whatever those depend on.
+    pub(super) fn hold_workers(&mut self, servers: &BTreeSet<Name>) -> Vec<Name> {
+        let is_needed = |name: &Name| {
+            let mut serving = self.routed.iter().chain(servers);
+            self.routed.is_some() && serving.any(|service| service == name || self.depends_on(service, name))
+        };
+
+        let workers: Vec<Name> = self.members.keys().filter(|name| !is_needed(name)).cloned().collect();
+        for worker in &workers {
+            self.member(worker).is_held = true;
+        }
+        workers
+    }
+
+    pub(super) fn release_workers(&mut self) {
+        self.members.values_mut().for_each(|member| member.is_held = false);
     }
 
     fn member(&mut self, name: &Name) -> &mut SupervisedService {
@@ -148,7 +170,7 @@ impl Roster {
 
     /// Marks the service as starting if it may start now, and returns whether it did.
     pub(super) fn try_start(&mut self, name: &Name, now: Instant) -> bool {
-        if self.awaited(&self.members[name]).is_some() {
+        if self.members[name].is_held || self.awaited(&self.members[name]).is_some() {
             return false;
         }
         let member = self.member(name);
@@ -255,6 +277,10 @@ impl Roster {
     }
 
     pub(super) fn state(&mut self, now: Instant) -> InstanceRun {
+        if self.members.values().all(|member| member.is_held) {
+            return InstanceRun::Healthy(Load::Normal);
+        }
+
         let unready = self.members.iter().find(|(_, member)| !member.is_ready(now));
         let unready = unready.map(|(name, _)| format!("service {name} is not ready yet"));
         if unready.is_none() && !self.has_started {
@@ -294,7 +320,11 @@ impl Roster {
         let all = self.members.iter().map(|(name, member)| ServiceFact {
             name: name.clone(),
             phase: member.phase,
-            message: member.trouble().or_else(|| Some(format!("waits for {}", self.awaited(member)?))),
+            message: if member.is_held {
+                Some("waits while the application is quiet".to_owned())
+            } else {
+                member.trouble().or_else(|| Some(format!("waits for {}", self.awaited(member)?)))
+            },
             restarts: member.restarts,
             image: None,
             memory_used_mib: None,
@@ -349,6 +379,26 @@ mod tests {
 
         roster.member(&worker).enter(Phase::Running, now);
         assert!(roster.may_stop(&worker) && !roster.may_stop(&cache));
+    }
+
+    #[test]
+    fn a_quiet_instance_is_healthy_without_its_workers_and_starts_them_when_activated() {
+        let now = Instant::now();
+        let [web, worker, cache] = ["web", "worker", "cache"].map(|it| Name::new(it).unwrap());
+        let services = [(worker.clone(), Service::default()), (cache.clone(), Service::default())].into();
+        let mut roster = Roster::new(&Program { services, ..Program::default() }, now);
+        assert_eq!(roster.hold_workers(&[cache.clone()].into()), std::slice::from_ref(&worker));
+
+        for name in [&web, &cache] {
+            assert!(roster.try_start(name, now));
+            roster.observe(name, HEALTHY, now);
+        }
+        assert!(!roster.try_start(&worker, now));
+        assert_eq!(roster.state(now), HEALTHY);
+
+        roster.release_workers();
+        assert!(roster.try_start(&worker, now));
+        assert_eq!(roster.state(now), HEALTHY);
     }
 
     #[test]

@@ -91,7 +91,7 @@ restore() {
     mkdir nas
     scpctl backup target add nas "$PWD/nas" --wait
     scpctl restore app helpdesk --as restored
-    scpctl app start restored --wait
+    scpctl activate app restored --yes
     eventually has_expected restored
     runs_version restored 2
     visit restored '' -d ticket=0

@@ -224,6 +224,7 @@ law() {
 export_project() { ana project export health health --without image/shared; }
 import_project() {
     scpctl project import health --ca agueda.pem
+    scpctl activate project health --yes
     cp patients.password agueda.password
     new_password patients
 }

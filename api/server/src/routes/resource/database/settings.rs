@@ -6,9 +6,9 @@ use scp_api_core::{
     invalid::Invalid,
 };
 use scp_model::{
-    Kind, Level, Text,
+    Kind, Text,
     database::{
-        Database, Engine, events, locale,
+        Database, Engine, locale,
         settings::{self, Setting, Values},
     },
     settings::region::RegionSettings,
@@ -98,15 +98,6 @@ pub(super) fn check_memory(database: &Database, invalid: &mut Invalid) {
                 .add("memory_mib", format!("is too little for {name} = {value}. Set that to {valid} first"));
         }
     }
-}
-
-/// The settings of a restored copy of `source`.
-pub(super) fn of_copy(state: &State, source: &Database) -> settings::Settings {
-    let mut copy = source.clone();
-    if state.level >= Level::FIFTH {
-        copy.pause_events(events::WHEN_BOUND);
-    }
-    copy.settings
 }
 
 /// The default region of a new database: that of the database that is being restored, or else the city's.

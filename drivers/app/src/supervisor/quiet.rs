@@ -1,0 +1,49 @@
+//! What a [quiet](scp_model::resource::activity) instance holds back: its mail and its workers. The network stops its connections.
+//!
+//! An instance that was ordered as quiet stays so until `scpd` lists its key as active. A missing or outdated list therefore
+//! lets nothing out.
+
+use std::{collections::BTreeSet, io};
+
+use scp_model::app::{
+    InstanceKey,
+    order::{InstanceRun, Load},
+};
+
+use super::{Instance, next_second};
+use crate::layout::read_json;
+
+impl Instance {
+    pub(super) fn is_quiet(&self) -> bool {
+        let order = &self.spec.order;
+        if !order.is_quiet {
+            return false;
+        }
+
+        let active: Option<BTreeSet<InstanceKey>> = read_json(&self.spec.config.active()).ok().flatten();
+        !active.is_some_and(|active| active.contains(&order.key))
+    }
+
+    pub(super) fn holds_workers(&self) -> bool {
+        !self.spec.order.is_isolated && self.is_quiet()
+    }
+
+    /// Why something is held back, with the command that ends it.
+    pub(super) fn quiet_reason(&self) -> String {
+        format!("the application is quiet; to activate it: scpctl activate app {}", self.spec.order.name)
+    }
+
+    /// Delays a main process that is a worker. The instance counts as healthy meanwhile, because it does what it should.
+    pub(super) async fn await_activation(&self) -> io::Result<()> {
+        if !self.holds_workers() {
+            return Ok(());
+        }
+
+        self.log.note(&format!("the worker waits: {}", self.quiet_reason()));
+        self.report(&InstanceRun::Healthy(Load::Normal))?;
+        while self.is_quiet() {
+            next_second().await;
+        }
+        self.report(&InstanceRun::Starting)
+    }
+}

@@ -20,6 +20,7 @@ scp_model::catalogue! {
     app_does_not_get_cron(name, job, detail) = "App {name} does not get the cron job {job} ({detail})";
     app_reaches_databases_at_localhost(name) = "App {name} reaches its databases at localhost. The addresses of the original databases are blocked";
     trash_has_as_was_at(title) = "The trash has {title} as it was at its deletion";
+    backup_of_former_object(name, id) = "This backup is of an earlier object that was called {name}, with the id {id}";
     warning_public_as_in_backup(title) = "warning: {title} is public, as in its backup. If it became staff-only later, set --staff-group or --staff-network again";
 
     choose_another_name_with_as() = "Choose another name with --as";

@@ -15,6 +15,7 @@ mod due;
 mod expiry;
 mod items;
 mod lines;
+mod namesakes;
 mod points;
 mod proofs;
 mod recovery;

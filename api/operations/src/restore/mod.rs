@@ -209,6 +209,11 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     if !is_proof && state.name_of(owner).is_some() && !has_created_project {
         run.call.look(Access::Content, owner).await?;
     }
+
+    let SavedObject { subject, name, .. } = &request.object;
+    if run.call.state.successor_of(request.project, &request.object).is_some() {
+        note(run, texts::backup_of_former_object(name, &subject.id()).period());
+    }
     waiting(run, Some(format!("the backups in {}", request.target)));
 
     let loaded = Loaded::read(&run.call, request).await?;

@@ -48,7 +48,11 @@ pub(crate) fn services(
                 // The services that still exist are in `objects` already.
                 None => current.is_none() && !is_disk,
             };
-            if is_listed {
+
+            // A predecessor's backups are listed with the object that has its name.
+            let is_inherited = state.successor_of(project, object).is_some()
+                && wanted.is_none_or(|text| subject.id() != text);
+            if is_listed && !is_inherited {
                 objects.insert(subject, current.unwrap_or_else(|| object.clone()));
             }
         }
@@ -60,12 +64,27 @@ pub(crate) fn services(
         if wanted.is_some() {
             let points = histories.iter().flat_map(|history| history.points(object.subject));
             restore_points = points.map(|stored| point(state, &stored)).collect();
+            if state.saved_object(object.subject).is_some() {
+                restore_points
+                    .extend(histories.iter().flat_map(|history| inherited(state, history, &object)));
+            }
             restore_points.sort_by_key(|point| Reverse(point.at));
         }
 
         v1::ServiceBackups { restore_points, ..service(state, &histories, &object, &owner) }
     });
     listed.collect()
+}
+
+/// The restore points of an object's predecessors.
+fn inherited(state: &State, history: &BackupHistory<'_>, living: &SavedObject) -> Vec<v1::RestorePoint> {
+    let points = state.predecessors(history, living).into_iter().flat_map(|subject| history.points(subject));
+    points
+        .map(|stored| v1::RestorePoint {
+            former_id: Some(stored.object.subject.id()),
+            ..point(state, &stored)
+        })
+        .collect()
 }
 
 fn statuses<'a>(histories: &[BackupHistory<'a>], subject: Subject) -> Vec<&'a SavedStatus> {
@@ -114,5 +133,6 @@ fn point(state: &State, point: &RestorePoint<'_>) -> v1::RestorePoint {
         data_bytes: entries().map(|entry| entry.backup.data_bytes).sum(),
         added_bytes: entries().map(|entry| entry.added_bytes).sum(),
         consistency: point.entry.backup.consistency.map(consistency),
+        former_id: None,
     }
 }

@@ -192,7 +192,11 @@ fn point_rows(points: &[SavedPoint]) -> String {
             restic_id.chars().take(12).collect(),
             point.consistency.map(snapshot::consistency).unwrap_or_default().to_owned(),
             point.backup.as_ref().map(volumes::has_all_disks).map(resource::yes_no).unwrap_or_default(),
-            if point.deleted { format!("deleted; id {}", point.object.id) } else { String::new() },
+            match &point.former_id {
+                Some(id) => format!("former id {id}"),
+                None if point.deleted => format!("deleted; id {}", point.object.id),
+                None => String::new(),
+            },
         ]
     });
 

@@ -270,9 +270,8 @@ impl State {
             .collect()
     }
 
-    /// Resolves a restore request to a restore point. Among targets the newest point wins; if several objects
-    /// match the name, the request is ambiguous.
-    pub fn restore_point(&self, query: &RestoreQuery<'_>) -> Result<RestorePoint<'_>, Unresolved<'_>> {
+    /// Finds the restore point of the only object that has or had a name. Among targets the newest point wins.
+    pub fn point_of_any(&self, query: &RestoreQuery<'_>) -> Result<RestorePoint<'_>, Unresolved<'_>> {
         let histories = query.projects.iter().flat_map(|project| self.backup_histories(*project));
         let mut points = Vec::<RestorePoint<'_>>::new();
         let mut missing = Unresolved::NoBackup;

@@ -75,6 +75,9 @@ pub struct SavedPoint {
     pub object: Reference,
     pub project: Reference,
     pub deleted: bool,
+    /// Set if this is the backup of a deleted object that had the same name: its id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_id: Option<String>,
     pub place_kind: SavedPlaceKind,
     /// A target's name, `schedule:NAME`, `database`, `snapshot:NAME`, `release:NUMBER` or `trash`.
     pub place: String,

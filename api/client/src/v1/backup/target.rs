@@ -388,6 +388,9 @@ pub struct RestorePoint {
     pub data_bytes: u64,
     pub added_bytes: u64,
     pub consistency: Option<SnapshotConsistency>,
+    /// Set if this is the backup of a deleted object that had the same name: its id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_id: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

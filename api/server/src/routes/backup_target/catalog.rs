@@ -8,7 +8,7 @@ use scp_api_core::{
 };
 use scp_model::{
     Name, ProjectId, Subject, Text,
-    backup::target::{SavedKind, TargetChange},
+    backup::target::{SavedKind, SavedObject, TargetChange},
 };
 use scp_operations::texts as operation_texts;
 use scp_state::{
@@ -57,7 +57,7 @@ pub(crate) fn restore_point<'a>(
     call: &'a Call,
     query: &RestoreQuery<'_>,
 ) -> Result<RestorePoint<'a>, Problem> {
-    point_in(&call.state, query)
+    call.state.restore_point(query).map_err(|why| unresolved(&call.state, query, why))
 }
 
 fn named(kind: SavedKind, name: &str) -> Text {
@@ -72,9 +72,9 @@ fn named(kind: SavedKind, name: &str) -> Text {
     }
 }
 
-fn point_in<'a>(state: &'a State, query: &RestoreQuery<'_>) -> Result<RestorePoint<'a>, Problem> {
+fn unresolved(state: &State, query: &RestoreQuery<'_>, why: Unresolved<'_>) -> Problem {
     let what = named(query.kind, &shown(query.name));
-    state.restore_point(query).map_err(|why| match why {
+    match why {
         Unresolved::NoBackup => Problem::new(Code::NotFound, texts::there_no_backup(&what))
             .remedy(operation_texts::see_what_has_backups().colon(&"scpctl backup list --all-projects")),
         Unresolved::NoPoint => {
@@ -90,7 +90,7 @@ fn point_in<'a>(state: &'a State, query: &RestoreQuery<'_>) -> Result<RestorePoi
             Problem::new(Code::Ambiguous, texts::several_objects_with_backups_or(&what))
                 .remedy(texts::use_one_their_ids(&choices.join("; ")))
         }
-    })
+    }
 }
 
 /// Describes a restore point so that a user can tell its object from others of the same name.
@@ -156,20 +156,28 @@ fn plan_forgetting(call: &Call, body: &v1::BackupsForget) -> Result<Vec<Deletion
         state.backups.repositories.entry(key.clone()).or_default().status.broken.clear();
     }
 
-    let point = point_in(
-        &state,
-        &RestoreQuery { kind, name: &body.name, projects: &projects, to, from: from.as_ref() },
-    )?;
+    let query = RestoreQuery { kind, name: &body.name, projects: &projects, to, from: from.as_ref() };
+    let point = state.point_of_any(&query).map_err(|why| unresolved(&state, &query, why))?;
+    let project = point.repository.project.expect("only the repositories of projects were searched");
+
+    // These backups are an existing object's history, so only their id deletes them.
+    let is_inherited = |object: &SavedObject| state.successor_of(project, object).is_some();
+    if is_inherited(point.object) && body.name != point.object.subject.id() {
+        return Err(unresolved(&state, &query, Unresolved::Ambiguous(vec![point])));
+    }
 
     let mut objects = vec![point.object.subject];
     if kind == SavedKind::App {
         let stores = point.object.uses.iter().copied().chain([point.entry.backup.item.subject]);
+        let items = point.entries().into_iter().map(|entry| &entry.backup.item);
+        let inherited: Vec<Subject> =
+            items.filter(|item| is_inherited(item)).map(|item| item.subject).collect();
         objects.extend(stores.filter(|subject| {
-            matches!(subject, Subject::Resource(_)) && call.state.saved_object(*subject).is_none()
+            let is_deleted = call.state.saved_object(*subject).is_none();
+            matches!(subject, Subject::Resource(_)) && is_deleted && !inherited.contains(subject)
         }));
     }
 
-    let project = point.repository.project.expect("only the repositories of projects were searched");
     let mut histories = call.state.backup_histories(project);
     histories.retain(|history| {
         from.as_ref().is_none_or(|from| history.key.target == *from)

@@ -58,7 +58,10 @@ pub(super) fn source<'a>(
             return Err(why.colon(&format!("scpctl db restore {text}")));
         }
         if to < resource.created_at {
-            return Err(texts::point_in_time_before_created(&resource.name, &v1::Time(resource.created_at)));
+            // The targets may have that moment, from a database that this one has replaced.
+            let why = texts::point_in_time_before_created(&resource.name, &v1::Time(resource.created_at));
+            let list = format!("scpctl backup list {}", resource.name);
+            return Err(why.then(&texts::see_restore_points().colon(&list)));
         }
         if to < source.restored_at {
             let why = texts::point_in_time_before_was(&text, &v1::Time(source.restored_at));

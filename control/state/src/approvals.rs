@@ -24,8 +24,8 @@ use scp_model::{
         vault::{ChangeVault, VaultChange, VaultSettings},
     },
     command::{
-        Access, ChangeResource, DeleteImage, ImageChange, RecordAccess, RetireImage, SetDataRules,
-        SetLegalBasis, SetTwoPersonRule,
+        Access, ChangeResource, DeleteImage, ImageChange, MoveToTrash, RecordAccess, RetireImage,
+        SetDataRules, SetLegalBasis, SetTwoPersonRule,
     },
     compliance::{
         approval::{Approval, ApprovalNeed, Guarded},
@@ -177,6 +177,15 @@ impl State {
         {
             // Add only the projects' rules, because the city's rule is already covered.
             needs.extend(self.target_needs(&change).into_iter().filter(|need| need.rule.is_some()));
+        }
+
+        // A switch moves each database that it replaces to the trash.
+        if let Command::SwitchData(switch) = command {
+            let replaced = switch.replacements.iter().map(|replacement| replacement.present);
+            for key in replaced.filter(|key| key.kind == Kind::Database) {
+                let deletion = Command::MoveToTrash(MoveToTrash::new(Subject::Resource(key)));
+                needs.extend(self.approval_needs(actor, &deletion));
+            }
         }
 
         if let Command::SetLegalBasis(set) = command {

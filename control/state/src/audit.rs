@@ -327,6 +327,7 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::AssignMember(AssignMember { database, .. })
         | Command::ReplacePrimary(ReplacePrimary { database, .. })
         | Command::SetDormant(SetDormant { database, .. }) => resource(Kind::Database, *database),
+        Command::SwitchData(switch) => switch.subject,
         Command::SetDataClass(SetDataClass { subject, .. })
         | Command::MoveToTrash(MoveToTrash { subject, .. })
         | Command::RestoreFromTrash(RestoreFromTrash { subject, .. })

@@ -54,6 +54,8 @@ played! {
     targets: ChangeTarget ReportTarget;
     // Not simulated. A golden test of the state covers this command, as does the CLI test table `runtimes` on real servers.
     versions: StepDatabase;
+    // Not simulated. A golden test of the state covers this command, as does the CLI test table `in-place` on real servers.
+    switches: SwitchData;
     // Not simulated. The API's tests interrupt each step of an operation, and the CLI test table `operations`
     // runs on real servers.
     operations: ChangeOperation;

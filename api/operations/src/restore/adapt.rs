@@ -85,7 +85,7 @@ impl Adapter<'_> {
 
     /// Refuses a copy that would use a volume or database of its original, and a test restore that would use
     /// the original's network.
-    fn check_separation(&self, record: &SavedRecord) -> Result<(), Problem> {
+    pub fn check_separation(&self, record: &SavedRecord) -> Result<(), Problem> {
         let mut used: BTreeSet<ResourceKey> = match &record.spec {
             SavedSpec::Resource(spec) => spec.uses(),
             SavedSpec::Vm { control, .. } => {
@@ -325,7 +325,7 @@ impl Adapter<'_> {
         if state.level < Level::FIFTH {
             record.activity = ServiceActivity::Normal;
         }
-        if record.activity.is_quiet() {
+        if record.activity.is_quiet() && self.request.in_place.is_none() {
             self.say_quiet(record);
         }
 
@@ -380,7 +380,7 @@ impl Adapter<'_> {
         self.say(texts::restored_quietly(&name).colon(&activation_command(subject, name.as_str())));
     }
 
-    fn present(&self, saved: Subject) -> Subject {
+    pub fn present(&self, saved: Subject) -> Subject {
         self.ids.get(&saved).copied().unwrap_or(saved)
     }
 

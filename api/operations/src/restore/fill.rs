@@ -83,6 +83,12 @@ impl Fills {
         warn_of_omitted(run, request, loaded);
 
         let mut lost = lost_parts(state, selection.root);
+        if request.in_place.is_some() {
+            lost.extend(
+                selection.new.iter().map(|record| record.subject).filter(|part| lacks_data(state, *part)),
+            );
+            lost.retain(|part| matches!(part, Subject::Image(_)) || state.restorer_of(*part).is_some());
+        }
         lost.retain(|part| state.restorer_of(*part).is_none_or(|restorer| restorer.id == operation));
 
         // Include every recreated VM, because its firmware state must be restored even if its disks still exist.

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! # Guarantees
-//! - Only new and lost objects are filled.
+//! - Only new and lost objects are filled. An object that exists goes back [in place](in_place) by a switch to new ones.
 //! - Names, quotas and space are checked before anything is created.
 //! - A new service starts, or admits clients, with the publication. A failure before it deletes all new objects.
 //! - A proof is never published, and its end deletes its objects.
@@ -17,6 +17,7 @@ mod adapt;
 mod create;
 pub mod data;
 mod fill;
+pub mod in_place;
 mod load;
 mod proof;
 mod select;
@@ -36,7 +37,7 @@ use scp_client::{
 use scp_model::{
     Name, ProjectId, Subject, Timestamp,
     backup::target::{RepositoryKey, SavedKind, SavedObject},
-    command::Access,
+    command::{Access, SwitchData},
     operation::{OperationKind, OperationUpdate, Workflow},
 };
 use scp_state::{State, backup_targets::RestorePoint};
@@ -44,7 +45,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub use self::fill::lost_parts;
-use self::{create::Creation, fill::Fills, load::Loaded, select::Selection};
+use self::{create::Creation, fill::Fills, in_place::InPlace, load::Loaded, select::Selection};
 use super::workflow;
 use crate::texts;
 
@@ -71,6 +72,9 @@ pub struct Request {
     /// Restore points for the object's services that are backed up separately. If several include the same
     /// share or database, the first determines the time to which it is restored.
     services: Vec<Point>,
+    /// Set if the copy replaces the data of the object that has its name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_place: Option<InPlace>,
 }
 
 /// A restore point. It names its snapshots, so that every attempt reads the same ones even if newer ones
@@ -120,7 +124,30 @@ impl Request {
             purpose,
             point: Point::new(point),
             services: services.iter().map(Point::new).collect(),
+            in_place: None,
         }
+    }
+
+    /// A switch of `object` to what was set aside in the trash at the time `at`.
+    pub fn from_trash(project: ProjectId, object: SavedObject, switch: SwitchData, at: Timestamp) -> Self {
+        Self {
+            target: Name::new("trash").expect("it is a valid name"),
+            project,
+            purpose: Purpose::Copy(object.name.clone()),
+            point: Point { subject: object.subject, at, snapshots: Vec::new() },
+            object,
+            services: Vec::new(),
+            in_place: Some(InPlace { switch, is_from_trash: true }),
+        }
+    }
+
+    /// The instant to which the object is restored.
+    pub fn at(&self) -> Timestamp {
+        self.point.at
+    }
+
+    fn switch_from_trash(&self) -> Option<&SwitchData> {
+        self.in_place.as_ref().filter(|in_place| in_place.is_from_trash).map(|in_place| &in_place.switch)
     }
 
     fn repository(&self) -> RepositoryKey {
@@ -157,7 +184,8 @@ impl Request {
         if self.is_of_project() && self.purpose != Purpose::Return {
             work.project = None;
         }
-        Workflow { lock: Some(lock), target: Some(self.target.clone()), ..work }
+        let target = self.switch_from_trash().is_none().then(|| self.target.clone());
+        Workflow { lock: Some(lock), target, ..work }
     }
 }
 
@@ -210,6 +238,13 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
         run.call.look(Access::Content, owner).await?;
     }
 
+    if let Some(switch) = request.switch_from_trash() {
+        if run.record().is_some_and(|record| !record.is_published) {
+            in_place::switch(run, switch).await?;
+        }
+        return finish_switch(run, request, switch, 0).await;
+    }
+
     let SavedObject { subject, name, .. } = &request.object;
     if run.call.state.successor_of(request.project, &request.object).is_some() {
         note(run, texts::backup_of_former_object(name, &subject.id()).period());
@@ -220,6 +255,8 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     data::renew(run).await?;
 
     let selection = Selection::new(run, request, &loaded)?;
+    let switch = request.in_place.as_ref().map(|in_place| in_place.to_stand_ins(&run.call, &selection.ids));
+    let switch = switch.transpose()?;
     let mut changed = vec![selection.root];
     if run.record().is_some_and(|record| !record.is_published) {
         let Creation { commands, rehearsal, mut copied } = Creation::rehearse(run, &selection, &loaded)?;
@@ -248,7 +285,9 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
         create::commit(run, commands, copied, selection.project).await?;
         changed.extend(fills.execute(run).await?);
 
-        if !is_proof {
+        if let Some(switch) = &switch {
+            in_place::switch(run, switch).await?;
+        } else if !is_proof {
             run.update(OperationUpdate::Publish).await?;
         }
     }
@@ -256,9 +295,24 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     let data_bytes = loaded.data_bytes();
     // Dropping the opened backups stops restic.
     drop(loaded);
+    if let Some(switch) = &switch {
+        return finish_switch(run, request, switch, data_bytes).await;
+    }
     changed.extend(run.call.made(run.record())?.created.iter().copied());
     verify::all(run, request, changed, data_bytes).await?;
     Ok(selection.root)
+}
+
+/// Starts the services after a switch, waits until they work, and returns the restored object.
+async fn finish_switch(
+    run: &mut Run,
+    request: &Request,
+    switch: &SwitchData,
+    data_bytes: u64,
+) -> Result<Subject, Problem> {
+    let services = in_place::resume(run, switch).await?;
+    verify::all(run, request, services, data_bytes).await?;
+    Ok(in_place::switched_object(&run.call.state, switch))
 }
 
 /// Adds a message for the user to the operation's report, unless an earlier attempt has already added it.

@@ -71,6 +71,10 @@ impl Selection {
         new.retain(|record| !is_in_place && selector.is_wanted(record));
         leave_out_unsaved(run, loaded, &mut new);
         selector.assign_ids(&new, &mut ids);
+        if let Some(in_place) = &request.in_place {
+            // A VM gets no stand-in.
+            ids.entry(root).or_insert(in_place.switch.subject);
+        }
 
         if !request.is_of_project() && operation.attempts == 1 {
             for record in &existing {
@@ -86,7 +90,10 @@ impl Selection {
         let adapter = Adapter { run, request, loaded, ids: &ids, operation: operation.id };
         for record in &mut new {
             if !selector.is_shared(record) {
-                adapter.make_copy(record)?;
+                match &request.in_place {
+                    Some(in_place) => in_place.make_stand_in(&adapter, record)?,
+                    None => adapter.make_copy(record)?,
+                }
             }
             adapter.prepare(record)?;
         }
@@ -145,7 +152,15 @@ impl Selector<'_> {
         }
 
         let settings = SavedSettings { version: SETTINGS_VERSION, objects };
-        settings.around(&[root], |record| record.is_service() || self.existing(record).is_none()).objects
+        let mut needed =
+            settings.around(&[root], |record| record.is_service() || self.existing(record).is_none()).objects;
+
+        // Only the disks of a VM go back in place.
+        if self.request.in_place.is_some() && matches!(root, Subject::Vm(_)) {
+            needed.retain(|record| record.kind() == Some(Kind::Volume));
+            needed.iter_mut().for_each(|record| record.made_for = None);
+        }
+        needed
     }
 
     /// Whether the restore reuses the original object instead of creating a copy of it.
@@ -261,7 +276,9 @@ impl Selector<'_> {
                 let mut bytes = other(id.0).into_bytes();
                 // Keep the part of the id that forms the disk's serial number, because a guest may mount by serial number. A
                 // volume that is restored on its own gets a new serial number, because it may be attached next to its original.
-                if kind == Kind::Volume && old != self.request.object.subject {
+                let is_beside_original =
+                    old == self.request.object.subject && self.request.in_place.is_none();
+                if kind == Kind::Volume && !is_beside_original {
                     bytes[..SERIAL_BYTES].copy_from_slice(&id.0.as_bytes()[..SERIAL_BYTES]);
                 }
                 Subject::Resource(ResourceKey { kind, id: ResourceId(Uuid::from_bytes(bytes)) })

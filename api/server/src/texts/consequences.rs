@@ -155,6 +155,8 @@ scp_model::catalogue! {
     would_keep_backups(object, target) = "the backups of {object} stay in target {target} until they expire";
     would_restore(name) = "a backup is restored as {name}";
     would_restore_older(object) = "older data takes the name of {object}, whose newer data can be restored from the trash";
+    would_go_back(object, time) = "{object} returns to its state of {time}";
+    would_set_aside(object) = "the present state of {object} is kept in the trash";
     would_leave_backups(object) = "the backups in {object} stay there, and no longer expire";
     would_copy_without_addresses(name) = "the copy {name} gets none of the original's public addresses";
     would_copy_without_jobs(name) = "the copy {name} gets no cron jobs";

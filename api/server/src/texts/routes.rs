@@ -45,6 +45,10 @@ scp_model::catalogue! {
     restore_project_instead() = "Restore the project instead";
     no_server_may_see_data(target) = "no server that may see the data reaches {target}";
     restore_copy_beside() = "Restore a copy beside it";
+    go_back_with_to_and_yes() = "To go back in place and keep the present state in the trash, pass --to and --yes";
+    replace_needs_one_source() = "needs either a time or a trash entry, and no new name";
+    from_trash_needs_replace() = "needs the field replace";
+    trash_lacks_former_state(name) = "the trash has no complete former state of {name} with that id";
 
     backup_target_exists_at(name, url) = "the backup target {name} exists, at {url}";
     cannot_be_used_as_backup(what) = "{what} cannot be used as a backup target";

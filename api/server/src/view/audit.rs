@@ -338,7 +338,7 @@ fn verb(command: &Command) -> &'static str {
                 "stop"
             }
         }
-        Command::RestoreFromTrash(_) => "restore",
+        Command::RestoreFromTrash(_) | Command::SwitchData(_) => "restore",
         Command::PurgeFromTrash(_) => "purge",
         Command::SetTrashRetention(_) => "set trash retention of",
         Command::SetProtection(change) => {

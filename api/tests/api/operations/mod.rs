@@ -6,6 +6,7 @@ mod consequences;
 mod exports;
 mod faults;
 mod footprint;
+mod in_place;
 mod jobs;
 mod kinds;
 mod point_in_time;

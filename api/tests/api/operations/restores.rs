@@ -30,7 +30,7 @@ use crate::{
     two_people::{RULE, approve, opened},
 };
 
-const RESTORE: &str = "/v1/backups/restore";
+pub(super) const RESTORE: &str = "/v1/backups/restore";
 
 fn working_once_published(state: &mut State, node: NodeId) {
     if state.operations.running.values().any(|it| it.is_published) {

@@ -156,8 +156,13 @@ async fn find(name: &str, app: &App) -> Result<Application> {
 }
 
 /// Returns an application to its data from before the push that replaced a release, after a confirmation at the terminal.
-pub async fn revert_data(name: &str, release: u64, app: &App) -> Result<()> {
-    if !crate::terminal::is_there() {
+pub async fn revert_data(
+    name: &str,
+    release: u64,
+    args: &crate::commands::restore::object::Restore,
+    app: &App,
+) -> Result<()> {
+    if !args.yes && !crate::terminal::is_there() {
         return Err(CliError::usage("this replaces the application's data, and needs a confirmation")
             .remedy(format!("in a script: scpctl app rollback {name} {release} --with-data --yes")));
     }
@@ -167,7 +172,7 @@ pub async fn revert_data(name: &str, release: u64, app: &App) -> Result<()> {
         release: Some(release),
         merge: push::MergeOptions { conflicts: None },
         with_data: true,
-        yes: false,
+        yes: args.yes,
         no_wait: false,
     };
     change::run(&rollback, app).await

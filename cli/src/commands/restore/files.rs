@@ -72,6 +72,9 @@ pub(super) async fn run(args: &Files, app: &App) -> Result<()> {
         shown(origin.at),
         origin.target
     ));
+    if origin.deleted {
+        note(&format!("This backup is of the deleted {} with the id {}.", origin.kind, origin.id));
+    }
 
     let name = local_name(&args.path, &origin);
     if args.list {

@@ -12,8 +12,8 @@ use crate::{app::App, error::Result};
 ///
 /// `scpctl backup list NAME` shows the points, and --from names the place of one.
 ///
-/// A lost object gets its data back, and a deleted one returns with its settings. Existing data is never overwritten: --as creates
-/// a copy beside the original.
+/// A lost object gets its data back, and a deleted one returns with its settings. With --to, an object that exists goes back in
+/// place, and its present state stays in the trash. --as creates a copy beside the original.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// An application with its release, settings, files and databases, from one instant

@@ -1,6 +1,9 @@
 //! Restores one object, or runs a test restore of it.
 
-use scp_client::v1::{BackupProve, BackupRestore, BackupRestored, Operation, Time};
+use scp_client::{
+    problem::Code,
+    v1::{BackupProve, BackupRestore, BackupRestored, Operation, Time},
+};
 
 use crate::{
     app::App,
@@ -8,6 +11,7 @@ use crate::{
     error::Result,
     moment::{moment, shown},
     output::duration_ms,
+    terminal,
 };
 
 #[derive(Debug, clap::Args)]
@@ -20,13 +24,19 @@ pub struct Restore {
     /// Create a copy with this name
     #[arg(long = "as", value_name = "NEW")]
     pub(super) new_name: Option<String>,
+    /// Return to the state that an earlier restore in place has set aside in the trash
+    #[arg(long, value_name = "ID", conflicts_with_all = ["to", "new_name", "from"])]
+    pub(super) from_trash: Option<String>,
+    /// Do not ask before an object that exists goes back in place
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }
 
 impl Restore {
     /// The arguments that restore a copy from any target.
     pub(crate) fn copy(name: &str, to: Option<Time>, new_name: String) -> Self {
         let saved = Saved { name: name.to_owned(), from: None, no_wait: false };
-        Self { saved, to, new_name: Some(new_name) }
+        Self { saved, to, new_name: Some(new_name), from_trash: None, yes: false }
     }
 }
 
@@ -52,7 +62,7 @@ pub(super) struct Saved {
 }
 
 pub(crate) async fn restore(kind: &str, args: &Restore, app: &App) -> Result<()> {
-    let Restore { saved, to, new_name } = args;
+    let Restore { saved, to, new_name, from_trash, yes } = args;
     let request = BackupRestore {
         kind: kind.into(),
         name: saved.name.clone(),
@@ -60,8 +70,26 @@ pub(crate) async fn restore(kind: &str, args: &Restore, app: &App) -> Result<()>
         from: saved.from.clone(),
         to: *to,
         new_name: new_name.clone(),
+        replace: false,
+        from_trash: from_trash.clone(),
     };
-    saved.follow(app.slow_client().await?.restore_backup(&request).await?, "Restored", app).await
+
+    // The city refuses a request that would replace data, so the question comes only where there is some.
+    if from_trash.is_none() {
+        let may_go_back = to.is_some() && new_name.is_none() && (*yes || terminal::is_there());
+        match app.slow_client().await?.restore_backup(&request).await {
+            Err(error)
+                if may_go_back
+                    && error.problem().is_some_and(|problem| problem.code == Code::NameTaken.text()) => {}
+            started => return saved.follow(started?, "Restored", app).await,
+        }
+    }
+
+    let request = BackupRestore { replace: true, ..request };
+    let question = format!("Replace the present state of {kind} {}?", saved.name);
+    let started =
+        app.confirm_change(&question, *yes, async |client| client.restore_backup(&request).await).await?;
+    saved.follow(started, "Restored", app).await
 }
 
 pub(crate) async fn prove(args: &Prove, app: &App) -> Result<()> {

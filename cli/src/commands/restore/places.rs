@@ -45,6 +45,10 @@ pub(crate) fn check_unread(list: &SavedPointList, app: &App) -> Result<()> {
 }
 
 pub(super) async fn restore(kind: &str, args: &Restore, app: &App) -> Result<()> {
+    if args.from_trash.is_some() {
+        return object::restore(kind, args, app).await;
+    }
+
     let name = &args.saved.name;
     let from = args.saved.from.as_deref();
     let query = SavedPointsQuery {
@@ -116,7 +120,9 @@ async fn restore_point(point: &SavedPoint, args: &Restore, app: &App) -> Result<
             Err(CliError::usage(what).remedy(format!("name it: {}", command(point, args.to, &options))))
         }
         (SavedPlaceKind::Snapshot, None) if is_vm => {
-            snapshot::revert(&snapshot::Revert::to(id, source), app).await
+            let mut revert = snapshot::Revert::to(id, source);
+            revert.yes = args.yes;
+            snapshot::revert(&revert, app).await
         }
         (SavedPlaceKind::Snapshot, None) => {
             let revert = volume::Command::Revert {
@@ -124,14 +130,14 @@ async fn restore_point(point: &SavedPoint, args: &Restore, app: &App) -> Result<
                 snapshot: source.to_owned(),
                 force: false,
                 purge: false,
-                yes: false,
+                yes: args.yes,
             };
             volume::run(&revert, app).await
         }
         (SavedPlaceKind::Snapshot, Some(new)) if !is_vm => copy_snapshot(point, new, app).await,
         (SavedPlaceKind::Release, None) => {
             let release = source.parse().map_err(|_| CliError::failed(format!("{source} is no release")))?;
-            application::revert_data(id, release, app).await
+            application::revert_data(id, release, args, app).await
         }
         (SavedPlaceKind::Snapshot | SavedPlaceKind::Release, Some(_)) => {
             let what = format!("{} returns {} in place, and makes no copy", point.place, point.object.name);

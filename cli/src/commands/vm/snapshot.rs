@@ -30,7 +30,7 @@ pub struct Revert {
     purge: bool,
     /// Do not ask at a terminal
     #[arg(long, short)]
-    yes: bool,
+    pub yes: bool,
 }
 
 impl Revert {

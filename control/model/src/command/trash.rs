@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, ProjectId, ResourceId, Subject, resource::trash::PurgeReason};
+use crate::{Name, ProjectId, ResourceId, ResourceKey, Subject, resource::trash::PurgeReason};
 
 /// Deletes as `DeleteVm` and `DeleteResource` do, but keeps the data. The deletion is final if the project's retention is 0,
 /// and for a VM whose disk is not a volume.
@@ -26,6 +26,29 @@ pub struct RestoreFromTrash {
     pub subject: Subject,
     /// `None` keeps the object's former name.
     pub name: Option<Name>,
+}
+
+/// Puts other data in the place of an object's volumes, databases and live release, atomically. What they replace enters the trash.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SwitchData {
+    /// The application, VM, database or volume.
+    pub subject: Subject,
+    pub replacements: Vec<Replacement>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replacement {
+    /// The subject, or one of its volumes and databases. An application stays, and exchanges its live release with the other's.
+    pub present: ResourceKey,
+    /// A trash entry of the same kind, or a resource that nothing uses.
+    pub with: ResourceId,
+}
+
+impl Replacement {
+    /// The key of the replacing resource.
+    pub fn key(self) -> ResourceKey {
+        ResourceKey { kind: self.present.kind, id: self.with }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -256,6 +256,10 @@ crate::catalogue! {
     // The trash.
     trash_holds_space() = "the disk space for this is held by deleted objects, which stay in the trash until they expire";
     trash_is_full() = "the project's trash holds more than its disk quota, or too many entries";
+    switch_needs_trash() = "the project's trash is switched off, so the present data could not be kept";
+    switch_needs_stop(what) = "{what} has not stopped yet";
+    switch_needs_release(app) = "app {app} has no live release";
+    replacement_does_not_fit(name) = "the data that is to replace {name} is incomplete, or of another kind";
 
     // Snapshots in the replicas of volumes.
     snapshots_exceed_share(project, node, used_mib) =

@@ -32,6 +32,18 @@ pub struct Trashed {
     /// The volume has left the trash. Its replicas stay until its last snapshot is deleted.
     #[serde(default, with = "Since::<4>")]
     pub is_purged: bool,
+    /// Set if a [switch](crate::command::SwitchData) has replaced this entry.
+    #[serde(default, with = "Since::<5>")]
+    pub set_aside: Option<SetAside>,
+}
+
+/// Connects the trash entries of one switch, which only fit together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetAside {
+    /// The Raft index of the switch.
+    pub index: u64,
+    /// How many entries it has set aside.
+    pub entries: u64,
 }
 
 /// What a restore needs to recreate a VM around its root volume.

@@ -298,7 +298,7 @@ fn effect(command: &Command) -> &dyn Effect {
         boxed:
         RequestApproval ChangeVault ReportVault ChangeTarget ReportTarget
         DealSecret SealSecrets ReplaceAuthority StepDatabase ChangeOperation
-        RecordAttempt CountersignAudit
+        RecordAttempt CountersignAudit SwitchData
         RegisterImage FillImage ChangeDirectory ChangeLogins
         InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource
         SetDataRules RecordAccess AddDisk ChangeVm Amend CreateApiToken RequestJoin ChangeEgress

@@ -144,6 +144,7 @@ fn speaker(command: &Command) -> Speaker {
         | Command::DeleteVm(_)
         | Command::MoveToTrash(_)
         | Command::RestoreFromTrash(_)
+        | Command::SwitchData(_)
         | Command::PurgeFromTrash(_)
         | Command::SetTrashRetention(_)
         | Command::SetProtection(_)

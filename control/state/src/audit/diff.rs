@@ -263,6 +263,7 @@ fn settings(state: &State, command: &Command) -> Option<AuditSettings> {
         | Command::ApproveJoin(_)
         | Command::MoveToTrash(_)
         | Command::RestoreFromTrash(_)
+        | Command::SwitchData(_)
         | Command::PurgeFromTrash(_)
         | Command::SetDormant(_)
         | Command::CreateArchive(_)

@@ -68,7 +68,7 @@ impl State {
     }
 
     /// The volumes and databases that hold an object's data.
-    pub(crate) fn stores_of(&self, subject: Subject) -> Vec<Subject> {
+    pub fn stores_of(&self, subject: Subject) -> Vec<Subject> {
         let mut stores = Vec::new();
         match subject {
             Subject::Vm(id) => {

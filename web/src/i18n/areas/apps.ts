@@ -129,6 +129,11 @@ export const texts = {
       "Ένας χρήστης ή ρόλος από το dump έχει μόνο τα δικαιώματά του. Κενό: τα δικαιώματα του χρήστη που δηλώνουν τα αρχεία της εφαρμογής, αλλιώς όλα (--db-user).",
     ],
   "Database user": ["Utilizador da base de dados", "Usuario de la base de datos", "Χρήστης της βάσης δεδομένων"],
+  "In place. The present state stays in the trash": [
+    "No próprio lugar. O estado atual fica na reciclagem",
+    "En el mismo lugar. El estado actual queda en la papelera",
+    "Επιτόπου. Η τρέχουσα κατάσταση μένει στον κάδο",
+  ],
   "Unknown database logins": [
     "Credenciais de base de dados desconhecidas",
     "Credenciales de base de datos desconocidas",

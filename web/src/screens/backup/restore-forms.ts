@@ -22,11 +22,13 @@ export const hasFiles = (saved: Saved) =>
 export function restore(saved: Saved, point: Point) {
   // Only without a time does a deleted service return to the data that has outlived it.
   const isNewest = point.at === saved.last_backup?.at;
-  const moment = (it: Record<"at" | "name", string>) =>
-    fromLocalInput(it.at) || (isNewest && !it.name && !saved.in_trash ? undefined : point.at);
+  const moment = (it: Record<"at" | "mode", string>) =>
+    fromLocalInput(it.at) || (isNewest && it.mode === "original" && !saved.in_trash ? undefined : point.at);
+  const mayGoBack = !saved.deleted && saved.kind !== "project";
   const modes = [
     ...(saved.in_trash ? [{ value: "trash", text: t("From the trash, which has newer data") }] : []),
     { value: "copy", text: t("A copy beside the original") },
+    ...(mayGoBack ? [{ value: "replace", text: t("In place. The present state stays in the trash") }] : []),
     { value: "original", text: t("The original, if it is deleted or its data is lost") },
   ];
   return action(t("Restore"), () => ({
@@ -67,6 +69,7 @@ export function restore(saved: Saved, point: Point) {
             from: point.target,
             to: moment(it),
             as: it.name || undefined,
+            replace: it.mode === "replace" || undefined,
           } satisfies Api["BackupRestore"]),
     done(response: Api["Operation"], { mode }, notes) {
       if (mode === "trash") return thenOpen(`${saved.kind}s`, saved.id);

@@ -20,6 +20,12 @@ pub struct BackupRestore {
     /// Creates a copy with this name. By default, a lost or deleted object is restored in place.
     #[serde(rename = "as")]
     pub new_name: Option<String>,
+    /// Lets an object that exists go back in place, to `to` or to `from_trash`. Its present state enters the trash.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replace: bool,
+    /// The id of a trash entry that such a restore has set aside. The object returns to that state instead of a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from_trash: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

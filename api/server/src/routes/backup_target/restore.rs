@@ -8,10 +8,15 @@ use scp_api_core::{
     call::{Answer, Call},
 };
 use scp_backend::Consistency;
-use scp_model::{Name, ProjectId, Subject, backup::target::SavedKind, command::Access, operation::Work};
+use scp_model::{
+    Command, Level, Name, ProjectId, Subject,
+    backup::target::SavedKind,
+    command::{Access, SwitchData},
+    operation::Work,
+};
 use scp_operations::{
     Prefer,
-    restore::{Purpose, Request, authorize, lost_parts},
+    restore::{Purpose, Request, authorize, in_place::InPlace, lost_parts},
     view as operation_view, workflow,
 };
 use scp_state::{
@@ -24,6 +29,7 @@ use super::{catalog, find};
 use crate::{
     Code,
     body::Body,
+    problem::shown,
     texts,
     v1::{self, Problem},
 };
@@ -38,13 +44,19 @@ type Admitted = Result<(Request, Subject), Problem>;
 pub(crate) async fn restore_backup(call: Call, Body(body): Body<v1::BackupRestore>) -> Answer {
     let name = body.new_name.clone().map(Name::new).transpose();
     let name = name.map_err(|error| Problem::invalid_field("as", error.to_string()))?;
+
+    if body.replace && (name.is_some() || body.to.is_some() == body.from_trash.is_some()) {
+        return Err(Problem::invalid_field("replace", texts::replace_needs_one_source()));
+    }
+    if body.from_trash.is_some() && !body.replace {
+        return Err(Problem::invalid_field("from_trash", texts::from_trash_needs_replace()));
+    }
     start(call, body, name.map_or(Purpose::Return, Purpose::Copy)).await
 }
 
 pub(crate) async fn prove_backup(call: Call, Body(body): Body<v1::BackupProve>) -> Answer {
     let v1::BackupProve { kind, name, project, from } = body;
-    start(call, v1::BackupRestore { kind, name, project, from, to: None, new_name: None }, Purpose::Proof)
-        .await
+    start(call, v1::BackupRestore { kind, name, project, from, ..Default::default() }, Purpose::Proof).await
 }
 
 async fn start(mut call: Call, body: v1::BackupRestore, purpose: Purpose) -> Answer {
@@ -52,6 +64,10 @@ async fn start(mut call: Call, body: v1::BackupRestore, purpose: Purpose) -> Ans
     if call.state.operations.get(id).is_none() {
         let (request, owner) = admit_when_listed(&mut call, &body, purpose).await?;
         call.may_read(Access::Content, owner).await?;
+        if let Some(in_place) = &request.in_place {
+            check_switch(&call, &in_place.switch).await?;
+        }
+
         let work = request.work(&call);
         let started = workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await;
         // Return the error only if no operation was created. An operation that failed immediately reports the
@@ -134,11 +150,22 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
         call.may(Action::ResourceManage, others.first().copied().map_or(Scope::City, Scope::Project))?;
     }
 
+    if let Some(entry) = &body.from_trash {
+        return admit_from_trash(call, kind, &body.name, entry, &projects);
+    }
+
     let from = body.from.as_deref().map(|text| find(call, text)).transpose()?;
     let to = body.to.map(|time| time.0);
     let query = RestoreQuery { kind, name: &body.name, projects: &projects, to, from: from.as_ref() };
     let point = catalog::restore_point(call, &query)?;
-    let request = Request::new(&call.state, &point, to, purpose.clone());
+
+    let successor =
+        point.repository.project.and_then(|project| call.state.successor_of(project, point.object));
+    let living = successor.or_else(|| call.state.saved_object(point.object.subject));
+    let replaced = if body.replace && kind != SavedKind::Project { living } else { None };
+    let purpose = replaced.as_ref().map_or(purpose, |living| Purpose::Copy(living.name.clone()));
+    let mut request = Request::new(&call.state, &point, to, purpose.clone());
+    request.in_place = replaced.map(|living| InPlace::new(&call.state, &living, &point)).transpose()?;
     let work = request.work(call);
     authorize(call, &work)?;
 
@@ -163,6 +190,37 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
     }
 
     Ok((request, point.repository.owner()))
+}
+
+/// Admits the return to a state that a restore in place has set aside.
+fn admit_from_trash(call: &Call, kind: SavedKind, name: &str, id: &str, projects: &[ProjectId]) -> Admitted {
+    let state = &call.state;
+    let incomplete = || {
+        Problem::new(Code::NotFound, texts::trash_lacks_former_state(&shown(name)))
+            .remedy(scp_model::texts::see_what_there().colon(&"scpctl trash list"))
+    };
+
+    let entry = state.trash().find(|entry| entry.id.to_string() == id).ok_or_else(incomplete)?;
+    let project = entry.project.filter(|project| projects.contains(project)).ok_or_else(incomplete)?;
+    let living = state.living_object(project, kind, name).ok_or_else(incomplete)?;
+    let switch = state.switch_back_to(living.subject, entry).ok_or_else(incomplete)?;
+
+    let set_aside_at = call.made(entry.trashed.as_ref())?.deleted_at;
+    let request = Request::from_trash(project, living, switch, set_aside_at);
+    authorize(call, &request.work(call))?;
+    Ok((request, Subject::Project(project)))
+}
+
+/// Refuses a restore in place before its data is fetched, if its switch would be refused or lacks an approval.
+async fn check_switch(call: &Call, switch: &SwitchData) -> Result<(), Problem> {
+    call.needs_level(Level::FIFTH)?;
+    call.state.may_switch(switch).map_err(|rejection| call.refused(None, None, rejection))?;
+
+    let command = Command::SwitchData(Box::new(switch.clone()));
+    match call.state.approvals_of(call.actor(), &command, call.cluster().now()) {
+        Ok(_) => Ok(()),
+        Err(need) => Err(call.unapproved(*need).await),
+    }
 }
 
 /// Refuses to give a deleted object's name to its backup while the trash has newer data, unless the request chooses a time.
@@ -193,7 +251,9 @@ fn check_overwrites_nothing(
     let object = point.object;
     let is_intact =
         |subject: &Subject| state.saved_object(*subject).is_some() && lost_parts(state, *subject).is_empty();
-    let mut replaced = vec![object.subject];
+    let successor = point.repository.project.and_then(|project| state.successor_of(project, object));
+    let living = successor.map_or(object.subject, |successor| successor.subject);
+    let mut replaced = vec![living];
 
     // Restoring a deleted application or VM to a given time would also overwrite its surviving volumes and
     // databases, so check those too. If no time is given, they are reused unchanged.
@@ -219,8 +279,11 @@ fn check_overwrites_nothing(
     let options: String =
         options.into_iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", value?))).collect();
     let command = ["scpctl restore", object.kind.word(), body.name.as_str()].join(" ");
+    let mut remedy =
+        texts::restore_copy_beside().colon(&format!("{command}{options} --as {}-restored", object.name));
+    if intact == living {
+        remedy = texts::go_back_with_to_and_yes().then(&remedy);
+    }
     Err(Problem::new(Code::NameTaken, texts::exists_restore_never_overwrites_data(&state.title(intact)))
-        .remedy(
-            texts::restore_copy_beside().colon(&format!("{command}{options} --as {}-restored", object.name)),
-        ))
+        .remedy(remedy))
 }

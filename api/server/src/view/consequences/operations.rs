@@ -4,7 +4,7 @@ use scp_model::{
     Kind, Level, ProjectId, Subject,
     app::App,
     backup::target::SavedKind,
-    command::{DatabaseStep, StepDatabase},
+    command::{DatabaseStep, StepDatabase, SwitchData},
     database::{Database, Engine},
     health::impact::Departure,
     operation::{OperationKind, OperationPhase, Work, Workflow},
@@ -61,6 +61,14 @@ fn report_start(out: &mut Report<'_>, work: &Workflow) {
         }
 
         OperationKind::BackupRestore => {
+            let request =
+                workflow::open::<restore::Request>(out.call.cluster(), work.project, &work.parameters);
+            if let Ok(request) = &request
+                && let Some(in_place) = &request.in_place
+            {
+                return report_switch(out, &in_place.switch, request.at().into());
+            }
+
             // The lock of a restore in place holds the object's id; that of a copy does not.
             let lock = work.lock.as_deref().unwrap_or_default();
             report_restore(out, work, |entry| lock.ends_with(&entry.trash_subject().id()));
@@ -142,6 +150,22 @@ fn report_restore(out: &mut Report<'_>, work: &Workflow, is_original: impl Fn(&R
     for entry in entries.filter(|entry| is_original(entry)) {
         let newer = out.object(entry.trash_subject());
         out.add(Effect::Replaces, &newer, texts::would_restore_older(&newer));
+    }
+}
+
+/// Reports a restore of an object that exists.
+fn report_switch(out: &mut Report<'_>, switch: &SwitchData, at: v1::Time) {
+    let before = out.before;
+    let object = out.object(switch.subject);
+    out.add(Effect::Replaces, &object, texts::would_go_back(&object, &at));
+
+    for replacement in &switch.replacements {
+        let part = out.object(Subject::Resource(replacement.present));
+        out.add(Effect::Keeps, &part, texts::would_set_aside(&part));
+    }
+    for workload in before.workloads_of(switch).into_iter().filter(|workload| before.is_at_work(*workload)) {
+        let workload = out.object(workload);
+        out.add(Effect::Interrupts, &workload, texts::would_restart(&workload));
     }
 }
 

@@ -3,6 +3,7 @@
 mod amend;
 mod annotate;
 pub(super) mod restore;
+mod switch;
 pub(super) mod trash;
 
 use std::{collections::BTreeSet, sync::Arc};

@@ -43,7 +43,7 @@ impl Effect for RestoreFromTrash {
 impl Change<'_> {
     /// Restores a resource from the trash. `resource` is the entry with its trash mark removed, and with the
     /// name that it is to have.
-    fn restore_resource(&mut self, mut resource: Resource) -> Verdict {
+    pub(super) fn restore_resource(&mut self, mut resource: Resource) -> Verdict {
         let key = resource.key();
         let name = resource.name.clone();
         let project = resource.project.expect("kinds with a trash belong to projects");

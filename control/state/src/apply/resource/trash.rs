@@ -257,7 +257,7 @@ impl Change<'_> {
         self.trash_resource(ResourceKey { kind: Kind::Volume, id: root }, Some(deleted));
     }
 
-    fn trash_resource(&mut self, key: ResourceKey, vm: Option<DeletedVm>) {
+    pub(super) fn trash_resource(&mut self, key: ResourceKey, vm: Option<DeletedVm>) {
         self.state.note_deletion(Subject::Resource(key));
         self.state.record_last_app(key);
 
@@ -282,7 +282,8 @@ impl Change<'_> {
             volume.vm = None;
             volume.is_root = vm.is_some();
         }
-        entry.trashed = Some(Box::new(Trashed { deleted_at, expires_at, vm, is_purged: false }));
+        entry.trashed =
+            Some(Box::new(Trashed { deleted_at, expires_at, vm, is_purged: false, set_aside: None }));
 
         let subject = entry.trash_subject();
         self.replace_resource(entry);

@@ -54,7 +54,7 @@ names! { command_name, COMMANDS, Command:
     ChangeVault ReportVault ChangeTarget ReportTarget
     SetTwoPersonRule RequestApproval DecideApproval NoteApprovalMail OpenEmergencyAccess EraseProject ConfirmFolderErasure
     RegisterImage FillImage ChangeImage RetireImage ChangeDirectory ChangeLogins
-    MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant Activate
+    MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant Activate SwitchData
     CreateArchive DeleteArchive StepApp RunTask CancelTask NoteLogins ServeShare MoveRouterAddress EndSession SetTotp
     UseSecondFactor SealSecrets ReplaceAuthority StepDatabase ChangeOperation
 }

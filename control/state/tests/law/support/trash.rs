@@ -1,4 +1,5 @@
-//! Script commands: `trash KIND NAME`, `restore KIND NAME name=OTHER`, `purge KIND NAME`, `protect KIND NAME`, `activate KIND NAME`.
+//! Script commands: `trash KIND NAME`, `restore KIND NAME name=OTHER`, `purge KIND NAME`, `protect KIND NAME`,
+//! `activate KIND NAME`, `switch KIND NAME with=OTHER`.
 
 use scp_model::{
     Command, Kind, ProjectId, ResourceKey, Subject, VmId, command::*, resource::trash::PurgeReason,
@@ -15,6 +16,12 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
         "restore" => {
             let name = line.setting("name").map(words::name);
             Command::RestoreFromTrash(RestoreFromTrash { subject: subject(world, line), name })
+        }
+        "switch" => {
+            let Subject::Resource(present) = subject(world, line) else { return None };
+            let with = resources::id(world, present.kind, line.setting("with").expect("with=…"));
+            let replacements = vec![Replacement { present, with }];
+            Command::SwitchData(Box::new(SwitchData { subject: Subject::Resource(present), replacements }))
         }
         "purge" => {
             let (reason, basis) = (PurgeReason::Requested, line.number("basis"));

@@ -1,0 +1,298 @@
+//! Takes an object that exists back in time.
+//!
+//! ```text
+//! restore stand-ins beside the object ─▶ stop its applications and VMs ─▶ switch and publish ─▶ start them
+//! ```
+//! The way forward again is the same [`switch`], to what the first one has set aside in the trash.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use scp_api_core::{call::Call, run::Run, view::project_reference};
+use scp_client::{
+    problem::Code,
+    v1::{Problem, Time},
+};
+use scp_model::{
+    Command, Kind, Name, ResourceKey, ServiceActivity, Subject,
+    app::App,
+    backup::{
+        saved::{SavedRecord, SavedSpec},
+        target::{SavedKind, SavedObject},
+    },
+    command::{CancelTask, ChangeResource, Replacement, SetVmPower, SwitchData},
+    database::Database,
+    message,
+    operation::OperationUpdate,
+    resource::Spec,
+    site::Site,
+    unit::sandbox::Power,
+    volume::{Share, Volume},
+};
+use scp_state::{State, backup_targets::RestorePoint};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::{adapt::Adapter, data::renew, note, waiting};
+use crate::{POLL_INTERVAL, texts};
+
+/// Name of the checkpoint that lists the applications and VMs that were running, which a later attempt cannot see.
+const STOPPED: &str = "stopped";
+/// Time allowed for applications and guests to stop. It outlasts the failover of a server.
+const STOPS_WITHIN: Duration = Duration::from_secs(600);
+
+#[derive(Serialize, Deserialize)]
+pub struct InPlace {
+    /// Its replacements are trash entries, or have the ids that they have in the backup.
+    pub switch: SwitchData,
+    pub is_from_trash: bool,
+}
+
+impl InPlace {
+    /// Pairs each store of a restore point with the living object's store that has its id, or else its name. An application's
+    /// store that has no such counterpart is added.
+    pub fn new(state: &State, living: &SavedObject, point: &RestorePoint<'_>) -> Result<Self, Problem> {
+        let mut saved = vec![point.object];
+        if living.kind == SavedKind::Vm {
+            saved = point.entry.backup.parts.iter().collect();
+        } else if living.kind == SavedKind::App {
+            saved.extend(point.used.iter().chain([&point.entry]).map(|entry| &entry.backup.item));
+        }
+
+        let mut present = state.stores_of(living.subject);
+        if living.kind == SavedKind::App {
+            present.push(living.subject);
+        }
+
+        let mut replacements = Vec::new();
+        for object in saved {
+            let Subject::Resource(with) = object.subject else { continue };
+            let is_namesake = |other: &Subject| {
+                let is_same_name = state.name_of(*other) == Some(&object.name);
+                other.kind() == object.subject.kind() && (is_same_name || *other == living.subject)
+            };
+            let by_id = present.iter().position(|other| *other == object.subject);
+            let counterpart = by_id.or_else(|| present.iter().position(is_namesake));
+
+            match counterpart.map(|position| present.remove(position)) {
+                Some(Subject::Resource(present)) => replacements.push(Replacement { present, with: with.id }),
+                _ if living.kind == SavedKind::App => {}
+                _ => return Err(lacks_disk(living, &object.name)),
+            }
+        }
+
+        if replacements.is_empty() {
+            return Err(lacks_disk(living, &living.name));
+        }
+        Ok(Self { switch: SwitchData { subject: living.subject, replacements }, is_from_trash: false })
+    }
+
+    /// The switch to the stand-ins. `ids` maps the ids in the backup to theirs.
+    pub(super) fn to_stand_ins(
+        &self,
+        call: &Call,
+        ids: &BTreeMap<Subject, Subject>,
+    ) -> Result<SwitchData, Problem> {
+        let mut switch = self.switch.clone();
+        for replacement in &mut switch.replacements {
+            if let Subject::Resource(key) = call.made(ids.get(&Subject::Resource(replacement.key())))? {
+                replacement.with = key.id;
+            }
+        }
+        Ok(switch)
+    }
+
+    /// Adapts a saved object, so that it can exist beside the present one until the switch.
+    pub(super) fn make_stand_in(
+        &self,
+        adapter: &Adapter<'_>,
+        record: &mut SavedRecord,
+    ) -> Result<(), Problem> {
+        adapter.check_separation(record)?;
+        let state = &adapter.run.call.state;
+        let Subject::Resource(key) = record.subject else { return Ok(()) };
+        let pair = self.switch.replacements.iter().find(|replacement| replacement.key() == key);
+        let present = pair.and_then(|pair| state.resources.get(&pair.present)).map(|present| &present.spec);
+
+        if state.find_resource(key.kind, Some(adapter.project()), record.name.as_str()).is_some() {
+            let name = Name::new(format!("{}-{:08x}", record.name, adapter.operation.0.as_u128() as u32));
+            let name = name.or_else(|_| Name::new(adapter.present(record.subject).id()));
+            record.name = name.map_err(|error| Problem::invalid_field("name", error.to_string()))?;
+        }
+        record.is_protected = false;
+        record.labels.clear();
+        if ServiceActivity::applies_to(record.subject) {
+            // The switch gives it the activity of what it replaces.
+            record.activity = ServiceActivity::Quiet;
+        }
+
+        match (&mut record.spec, present) {
+            (SavedSpec::Resource(Spec::App(app)), _) => {
+                app.site =
+                    Site { omits_default_route: true, access: app.site.access.clone(), ..Site::default() };
+                app.power = Power::Stopped;
+                app.publication = None;
+                app.cron.clear();
+            }
+            (SavedSpec::Resource(Spec::Volume(volume)), Some(Spec::Volume(present))) => {
+                let share = volume.share.map(|share| Share { address: None, ..share });
+                *volume = Volume { size_mib: present.size_mib, replicas: present.replicas, share, ..*volume };
+            }
+            (SavedSpec::Resource(Spec::Database(database)), Some(Spec::Database(present))) => {
+                let Database { members, resources, durability, .. } = *present;
+                *database = Database { members, resources, durability, outside: None, ..database.clone() };
+                database.addresses.clear();
+                database.kept_moments.clear();
+            }
+            _ => {}
+        }
+
+        Ok(())
+    }
+}
+
+fn lacks_disk(living: &SavedObject, disk: &Name) -> Problem {
+    Problem::new(Code::WrongState, texts::vm_lacks_disk_of_backup(&living.name, disk))
+        .remedy(texts::restore_under_another_name_with().period())
+}
+
+/// Stops the applications and VMs that use the data, switches it, and thereby publishes the operation. After a failure they
+/// start again; after a success, [`resume`] starts them.
+pub async fn switch(run: &mut Run, switch: &SwitchData) -> Result<(), Problem> {
+    renew(run).await?;
+    let state = run.call.state.clone();
+    state.may_switch(switch).map_err(|rejection| run.call.refused(None, None, rejection))?;
+
+    let workloads = state.workloads_of(switch);
+    if run.record().is_some_and(|record| !record.checkpoints.contains_key(STOPPED)) {
+        let mut running = workloads.clone();
+        running.retain(|workload| power_change(&state, *workload, Power::Stopped).is_some());
+        run.update(OperationUpdate::Checkpoint { name: STOPPED.into(), value: json!(running).to_string() })
+            .await?;
+    }
+
+    let mut outcome = stop(run, &workloads).await;
+    if outcome.is_ok() {
+        outcome = run.publishing_step().commit(Command::SwitchData(Box::new(switch.clone()))).await;
+    }
+    if outcome.is_err() {
+        start(run).await?;
+    }
+    outcome
+}
+
+/// Starts what [`switch`] has stopped, and reports the way back. Returns the services that have to work.
+pub async fn resume(run: &mut Run, switch: &SwitchData) -> Result<Vec<Subject>, Problem> {
+    let mut services = start(run).await?;
+    let state = &run.call.state;
+    let stores = switch.replacements.iter().filter(|replacement| replacement.present.kind != Kind::App);
+    services.extend(stores.map(|replacement| Subject::Resource(replacement.key())));
+
+    // An application stays, and its replacement has become the trash entry.
+    let app = switch.replacements.iter().find(|replacement| replacement.present.kind == Kind::App);
+    let first = switch.replacements.first().map(|replacement| replacement.present);
+    let entry = app.map(|app| app.key()).or(first).and_then(|key| state.trashed(Subject::Resource(key)));
+    if let Some(entry) = entry
+        && let Some(trashed) = &entry.trashed
+        && let Some(object) = state.saved_object(switched_object(state, switch))
+    {
+        let until = Time(trashed.expires_at);
+        let restore = ["scpctl restore", object.kind.word(), object.name.as_str()].join(" ");
+        let project = project_reference(state, run.call.made(entry.project)?).name;
+        let command = format!("{restore} --project {project} --from-trash {}", entry.id);
+        note(run, texts::former_state_is_in_trash(&until).colon(&command));
+    }
+
+    Ok(services)
+}
+
+/// The object that has the subject's name after a switch.
+pub(super) fn switched_object(state: &State, switch: &SwitchData) -> Subject {
+    let own = switch
+        .replacements
+        .iter()
+        .find(|replacement| Subject::Resource(replacement.present) == switch.subject);
+    match own {
+        Some(replacement) if state.is_trashed(switch.subject) => Subject::Resource(replacement.key()),
+        Some(_) | None => switch.subject,
+    }
+}
+
+/// The command that gives an application or VM this power; `None` if it has it.
+fn power_change(state: &State, workload: Subject, power: Power) -> Option<Command> {
+    match workload {
+        Subject::Vm(vm) => {
+            let differs = state.compute.vms.get(&vm)?.spec.power != power;
+            differs.then_some(Command::SetVmPower(SetVmPower { vm, power }))
+        }
+        Subject::Resource(ResourceKey { id, .. }) => {
+            let app = state.app(id).filter(|app| app.spec.power != power)?;
+            let spec = Spec::App(App { power, ..app.spec.clone() });
+            Some(Command::ChangeResource(Box::new(ChangeResource {
+                id,
+                basis: app.resource.generation,
+                spec,
+            })))
+        }
+        _ => None,
+    }
+}
+
+async fn set_power(run: &mut Run, workloads: &[Subject], power: Power) -> Result<(), Problem> {
+    for workload in workloads {
+        if let Some(command) = power_change(&run.call.state, *workload, power) {
+            run.commit(command).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn start(run: &mut Run) -> Result<Vec<Subject>, Problem> {
+    renew(run).await?;
+    let listed = run.record().and_then(|record| record.checkpoints.get(STOPPED));
+    let stopped: Vec<Subject> = listed.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    set_power(run, &stopped, Power::Running).await?;
+    Ok(stopped)
+}
+
+/// Stops the workloads in an orderly way, so that all their writes reach the data that is set aside.
+async fn stop(run: &mut Run, workloads: &[Subject]) -> Result<(), Problem> {
+    renew(run).await?;
+    set_power(run, workloads, Power::Stopped).await?;
+
+    let deadline = Instant::now() + STOPS_WITHIN;
+    loop {
+        // Stopping an application does not end its tasks and shells.
+        let state = run.call.state.clone();
+        let cancellations: Vec<CancelTask> =
+            workloads.iter().flat_map(|workload| open_tasks(&state, *workload)).collect();
+        for cancellation in cancellations {
+            run.commit(Command::CancelTask(cancellation)).await?;
+        }
+
+        let Some(busy) = workloads.iter().copied().find(|workload| run.call.state.is_at_work(*workload))
+        else {
+            waiting(run, None);
+            return Ok(());
+        };
+
+        let why = message::switch_needs_stop(state.title(busy)).english();
+        if Instant::now() > deadline {
+            return Err(
+                Problem::new(Code::WrongState, why).remedy(texts::see_state().colon(&"scpctl status"))
+            );
+        }
+        waiting(run, Some(why));
+        sleep(POLL_INTERVAL).await;
+        renew(run).await?;
+    }
+}
+
+fn open_tasks(state: &State, workload: Subject) -> Vec<CancelTask> {
+    let Subject::Resource(key) = workload else { return Vec::new() };
+    let tasks = state.app(key.id).into_iter().flat_map(|app| &app.status.tasks);
+    tasks
+        .filter(|(_, task)| !task.has_ended())
+        .map(|(number, _)| CancelTask { app: key.id, task: *number })
+        .collect()
+}

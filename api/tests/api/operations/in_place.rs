@@ -1,0 +1,173 @@
+//! Tests of restores in place, and of the backups that a name stands for.
+
+use std::sync::Arc;
+
+use scp_client::v1::Time;
+use scp_model::{
+    Digest, Kind, Subject, Timestamp,
+    app::App,
+    backup::target::{CatalogEntry, RepositoryKey, SavedKind},
+    database::Database,
+    resource::Resource,
+};
+use scp_state::backup_targets::{RestoreQuery, Unresolved};
+use serde_json::{Value, json};
+
+use super::{
+    backups::back_up,
+    restores::{RESTORE, restore, with_shop},
+};
+use crate::{
+    city::{DEFAULT, FakeCity, name},
+    two_people::{RULE, approve, opened},
+};
+
+const MINUTE_MS: u64 = 60_000;
+
+/// Returns a city whose shop was backed up a minute ago, and a time just after that backup.
+async fn with_backup() -> (FakeCity, Timestamp) {
+    let city = with_shop().await;
+    back_up(&city.cluster);
+    let then = city.cluster.snapshot().time.plus_ms(1000);
+    city.cluster.advance_ms(MINUTE_MS);
+    (city, then)
+}
+
+fn go_back(kind: &str, name: &str, to: Timestamp) -> Value {
+    json!({ "kind": kind, "name": name, "to": Time(to), "replace": true })
+}
+
+fn living(city: &FakeCity, kind: Kind, name: &str) -> Resource {
+    city.cluster.snapshot().find_resource(kind, Some(DEFAULT), name).expect("it exists").clone()
+}
+
+fn shop(city: &FakeCity) -> App {
+    let id = living(city, Kind::App, "shop").id;
+    city.cluster.snapshot().spec_of::<App>(id).expect("it is an application").clone()
+}
+
+fn ledger(city: &FakeCity) -> Database {
+    let id = living(city, Kind::Database, "ledger").id;
+    city.cluster.snapshot().spec_of::<Database>(id).expect("it is a database").clone()
+}
+
+/// Runs the command that a restore's report gives for the way forward.
+async fn go_forward(city: &FakeCity, done: &Value) -> Value {
+    let notes = done["report"]["notes"].as_array().expect("a report has notes");
+    let command =
+        notes.iter().find_map(|note| note.as_str()?.split_once("scpctl restore ")).expect("a command").1;
+    let words: Vec<&str> = command.split(' ').collect();
+    let [kind, name, "--project", project, "--from-trash", id] = words[..] else { panic!("{command}") };
+
+    let request =
+        json!({ "kind": kind, "name": name, "project": project, "from_trash": id, "replace": true });
+    restore(city, "member", request).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_application_goes_back_in_place_and_forward_again() {
+    let (city, then) = with_backup().await;
+    let (id, before, database) = (living(&city, Kind::App, "shop").id, shop(&city), ledger(&city));
+
+    let of_release_0_4 = json!({ "kind": "app", "name": "shop", "to": Time(then) });
+    city.post("member", RESTORE, of_release_0_4).await.problem("name_taken");
+
+    let done = restore(&city, "member", go_back("app", "shop", then)).await;
+    assert_eq!(done["phase"], "succeeded", "{done}");
+    let after = shop(&city);
+    assert_eq!(living(&city, Kind::App, "shop").id, id);
+    assert_eq!((&after.site, &after.cron, after.power), (&before.site, &before.cron, before.power));
+    assert_eq!((ledger(&city).addresses, ledger(&city).users), (database.addresses, database.users));
+
+    let data = [living(&city, Kind::Database, "ledger").key(), living(&city, Kind::Volume, "files").key()];
+    assert_eq!(after.template.data(), data.into());
+    assert!(after.template.data().is_disjoint(&before.template.data()));
+
+    let state = city.cluster.snapshot();
+    assert_eq!(state.trash().count(), 3);
+    assert_eq!(state.app(id).map(|app| (app.status.live, app.status.next)), Some((Some(2), None)));
+
+    let forward = go_forward(&city, &done).await;
+    assert_eq!(forward["phase"], "succeeded", "{forward}");
+    assert_eq!(shop(&city).template.data(), before.template.data());
+
+    let back = go_forward(&city, &forward).await;
+    assert_eq!(back["phase"], "succeeded", "{back}");
+    assert_eq!(shop(&city).template.data(), after.template.data());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_database_goes_back_with_its_bindings_once_two_people_agree() {
+    let (city, then) = with_backup().await;
+    let former = living(&city, Kind::Database, "ledger").key();
+    city.put("manager", RULE, json!({ "approvers": ["manager", "auditor"] })).await.ok();
+
+    let request = go_back("database", "ledger", then);
+    let number = opened(city.post("member", RESTORE, request.clone()).await);
+    for user in ["manager", "auditor"] {
+        approve(&city, user, &number).await.ok();
+    }
+
+    let done = restore(&city, "member", request).await;
+    assert_eq!(done["phase"], "succeeded", "{done}");
+    let restored = living(&city, Kind::Database, "ledger").key();
+    assert_eq!(done["report"]["result"]["id"], restored.id.to_string());
+    assert!(
+        shop(&city).template.uses(restored) && city.cluster.snapshot().is_trashed(Subject::Resource(former))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_or_failed_restore_in_place_changes_nothing() {
+    let (city, then) = with_backup().await;
+    let request = go_back("app", "shop", then);
+
+    city.put("member", "/v1/databases/ledger/protection", json!({ "protected": true })).await.ok();
+    city.post("member", RESTORE, request.clone()).await.problem("wrong_state");
+    city.put("member", "/v1/databases/ledger/protection", json!({ "protected": false })).await.ok();
+
+    let settings = || json!(city.cluster.snapshot().saved_settings(DEFAULT));
+    let before = settings();
+    city.cluster.state.lock().expect("no panic").tenancy.resource_quotas.insert((DEFAULT, Kind::Database), 1);
+    assert_eq!(restore(&city, "member", request).await["error"]["code"], "quota_exceeded");
+    assert_eq!(settings(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_means_the_living_object_with_its_earlier_backups() {
+    let (city, then) = with_backup().await;
+    let former = Subject::Resource(living(&city, Kind::Database, "ledger").key());
+    for path in ["apps/shop", "databases/ledger", "volumes/files"] {
+        city.delete("member", &format!("/v1/{path}")).await.ok();
+    }
+    let done = restore(&city, "member", json!({ "kind": "app", "name": "shop", "to": Time(then) })).await;
+    assert_eq!(done["phase"], "succeeded", "{done}");
+
+    let listed = city.get("member", "/v1/backups?name=ledger").await.ok();
+    assert_eq!(listed["items"].as_array().map(Vec::len), Some(1), "{listed}");
+    assert_eq!(listed["items"][0]["restore_points"][0]["former_id"], former.id());
+    assert_eq!(listed["items"][0]["last_backup"], Value::Null);
+
+    let copy = restore(&city, "member", json!({ "kind": "database", "name": "ledger", "as": "old" })).await;
+    assert!(copy["report"]["notes"].to_string().contains(&former.id()), "{copy}");
+    city.post("admin", "/v1/backups/forget", json!({ "kind": "database", "name": "ledger" }))
+        .await
+        .problem("ambiguous");
+
+    // The living database gets its first backup a minute later.
+    let own = Subject::Resource(living(&city, Kind::Database, "ledger").key());
+    let mut state = city.cluster.snapshot();
+    let backup = state.describe_backup(own, state.time.plus_ms(MINUTE_MS)).expect("it exists");
+    let entry = CatalogEntry { snapshot: Digest([99; 32]), backup, added_bytes: 0, directory: None };
+    let key = RepositoryKey { target: name("nas"), project: Some(DEFAULT) };
+    state.backups.repositories.entry(key).or_default().catalog.insert(entry.snapshot, Arc::new(entry));
+
+    let meant = |to| {
+        let query =
+            RestoreQuery { kind: SavedKind::Database, name: "ledger", projects: &[DEFAULT], to, from: None };
+        state.restore_point(&query).map(|point| point.object.subject)
+    };
+    assert_eq!(meant(None), Ok(own));
+    assert_eq!(meant(Some(then)), Ok(former));
+    assert_eq!(meant(Some(state.time)), Err(Unresolved::NoPoint));
+}

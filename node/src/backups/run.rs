@@ -18,6 +18,7 @@ use super::{
     job::{Job, SHIPMENT_INTERVAL, Work, is_database},
     service::LEASE,
     settings,
+    volumes::AwaitedShares,
 };
 
 /// Extra wait after another node's lease on a repository expires, because that node only checks its lease periodically.
@@ -94,11 +95,12 @@ impl Job {
     async fn save_items(&self, items: Vec<(Subject, Option<BackupTicket>)>) -> Result<()> {
         // Once one item has timed out on the target, fail the remaining items immediately.
         let mut stalled: Option<Error> = None;
+        let mut awaited: AwaitedShares = items.iter().map(|(item, _)| (*item, None)).collect();
         for (item, ticket) in items {
             self.show(item, 0);
             let saved = match stalled.clone() {
                 Some(error) => Err(anyhow!(error)),
-                None => Saver { job: self, item, ticket }.execute().await,
+                None => Saver { job: self, item, ticket }.execute(&mut awaited).await,
             };
 
             let Err(error) = saved else { continue };
@@ -133,14 +135,14 @@ pub(super) struct Saver<'a> {
 }
 
 impl Saver<'_> {
-    async fn execute(&self) -> Result<()> {
+    async fn execute(&self, awaited: &mut AwaitedShares) -> Result<()> {
         match self.item {
             Subject::City => self.save_city().boxed().await,
             Subject::Project(_) => self.save_project().boxed().await,
             Subject::Resource(ResourceKey { kind: Kind::Database, id }) => {
                 self.save_database(id).boxed().await
             }
-            Subject::Vm(_) | Subject::Resource(_) => self.save_volumes().boxed().await,
+            Subject::Vm(_) | Subject::Resource(_) => self.save_volumes(awaited).boxed().await,
             other => bail!("{other} has no backups"),
         }
     }

@@ -2,8 +2,10 @@
 //!
 //! A VM's disks are captured at one instant by its server. If no server that is up has their heads, they are frozen one after
 //! another, and the backup counts as consistent only if nothing can have written in between.
+//!
+//! An application's further shares are frozen right after its first one, and stay frozen until their own backups.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
@@ -12,7 +14,7 @@ use futures::FutureExt;
 use scp_backend::ClusterError;
 use scp_backup::engine::{Part, Repository, SEGMENT_BYTES, VolumeMap, VolumeSource};
 use scp_model::{
-    Digest, ResourceId, Subject, Timestamp, VmId,
+    Digest, Kind, ResourceId, Subject, Timestamp, VmId,
     backoff::Backoff,
     node::Node,
     vm::{hardware::FirmwareStores, snapshot::SnapshotConsistency},
@@ -49,6 +51,9 @@ struct Capture {
     volumes: Vec<(ResourceId, FrozenVolume)>,
 }
 
+/// The shares that a job has yet to save, each with its snapshot if it was frozen with an application's first share.
+pub(super) type AwaitedShares = BTreeMap<Subject, Option<Captured<FrozenVolume>>>;
+
 pub(crate) struct Source(pub(crate) FrozenVolume);
 
 #[async_trait]
@@ -59,10 +64,19 @@ impl VolumeSource for Source {
 }
 
 impl Saver<'_> {
-    pub(super) async fn save_volumes(&self) -> Result<()> {
+    pub(super) async fn save_volumes(&self, awaited: &mut AwaitedShares) -> Result<()> {
+        let early = awaited.remove(&self.item).flatten();
         let open = self.job.open().await?;
         let backups = &self.job.backups;
-        let Capture { state, at, consistency, volumes } = capture_with_retries(backups, self.item).await?;
+        let Capture { state, at, consistency, volumes } = match (early, self.item) {
+            (Some(Captured { at, consistency, frozen }), Subject::Resource(key)) => Capture {
+                state: backups.state(),
+                at,
+                consistency: Some(consistency),
+                volumes: vec![(key.id, frozen)],
+            },
+            _ => capture_with_retries(backups, self.item).await?,
+        };
 
         let firmware = match self.item {
             Subject::Vm(vm) => read_firmware(backups, vm).await?,
@@ -70,6 +84,9 @@ impl Saver<'_> {
         };
         let mut about = self.about(&state, at)?;
         about.backup.consistency = consistency;
+
+        let used: Vec<Subject> = about.backup.parts.iter().flat_map(|part| part.uses.clone()).collect();
+        freeze_further_shares(backups, &used, at, awaited).boxed().await;
 
         let parent = self.parent(&about);
         let mut mapped = Vec::new();
@@ -91,6 +108,27 @@ impl Saver<'_> {
 
         let entry = self.store(&open, &about, tree).await?;
         self.finish(entry, Ok(())).await
+    }
+}
+
+/// Freezes the awaited shares among `used` at the instant `at`. One that cannot be frozen now is frozen for its own backup, which
+/// is later, and so still has the file of each row.
+async fn freeze_further_shares(
+    backups: &Backups,
+    used: &[Subject],
+    at: Timestamp,
+    awaited: &mut AwaitedShares,
+) {
+    for (subject, held) in awaited.iter_mut() {
+        if let Subject::Resource(key) = *subject
+            && key.kind == Kind::Volume
+            && used.contains(subject)
+        {
+            // A snapshot for another application is too early for this one, and occupies the replica.
+            *held = None;
+            *held =
+                volume_capture::freeze_at(&backups.proposer, &backups.engines, key.id, Some(at)).await.ok();
+        }
     }
 }
 

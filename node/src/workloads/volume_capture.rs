@@ -1,10 +1,15 @@
 //! Freezes one volume, for backups, snapshots and exports. [`vm_capture`](crate::workloads::vm_capture) freezes several at one instant.
 //!
 //! ```text
-//! a share:  sync ─▶ the instant T ─▶ sync ─▶ freeze a replica
+//! a share:  sync ─▶ the instant T, a whole second ─▶ sync ─▶ freeze a replica
 //! ```
 //! The snapshot has everything that was written before T. The first sync writes the backlog, so that the second is short and
 //! adds little from after T. The share's file system is not frozen, because it would stay frozen if `scpd` exited.
+//!
+//! # Databases that return to T
+//! PostgreSQL replays the commits up to T. MariaDB stamps a transaction with the second in which its last statement started, and
+//! replays up to the first stamp that is not before T, so T must be a whole second. Either way each replayed row was sent before T, and
+//! a file that was written before its row is in the snapshot. A file that is written or deleted just after T may be too.
 
 use std::{io, time::Duration};
 
@@ -31,6 +36,12 @@ const CREATION_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a backup waits for a head to resolve the blocks that a crash has left unverified.
 const SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How far a database server's clock may lag behind this one's. A longer margin would let more deletions from after the instant
+/// into the snapshot.
+const CLOCK_MARGIN_MS: u64 = 100;
+/// Limits the wait for an instant that a wrong clock has put into the future.
+const INSTANT_WAIT_MS_MAX: u64 = 6_000;
+
 /// One or several frozen volumes.
 pub struct Captured<T> {
     /// The volumes contain every write that had completed at this time.
@@ -39,11 +50,31 @@ pub struct Captured<T> {
     pub frozen: T,
 }
 
+/// The moment to which MariaDB restores when it is asked for `at`.
+fn whole_second(at: Timestamp) -> Timestamp {
+    Timestamp(at.0.next_multiple_of(1000))
+}
+
+/// How long it takes until a database that is restored to `at` would get no further transaction.
+pub(crate) fn time_until_past(at: Timestamp, now: Timestamp) -> Duration {
+    Duration::from_millis(whole_second(at).plus_ms(CLOCK_MARGIN_MS).since_ms(now).min(INSTANT_WAIT_MS_MAX))
+}
+
 /// Freezes a volume for a backup. Needs a quorum, to confirm that the frozen replica was current.
 pub async fn freeze(
     proposer: &Proposer,
     engines: &Engines,
     volume: ResourceId,
+) -> Result<Captured<FrozenVolume>, ClusterError> {
+    freeze_at(proposer, engines, volume, None).await
+}
+
+/// Like [`freeze`]. `instant` is that of a share that has just been frozen, and that this one belongs with.
+pub(crate) async fn freeze_at(
+    proposer: &Proposer,
+    engines: &Engines,
+    volume: ResourceId,
+    instant: Option<Timestamp>,
 ) -> Result<Captured<FrozenVolume>, ClusterError> {
     proposer.raft.linearizable().await.map_err(no_quorum)?;
     await_replica(proposer, engines, volume).await;
@@ -57,12 +88,16 @@ pub async fn freeze(
     let state = proposer.published.state();
     let nodes = settled_sources(&state, proposer.me(), volume)?;
     let server = share_server(&state, volume);
-    let mut at = proposer.clock.now();
+    let mut at = instant.unwrap_or_else(|| proposer.clock.now());
     let mut consistency = SnapshotConsistency::Crash;
 
     if let Some(server) = server {
-        sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
-        at = proposer.clock.now();
+        if instant.is_none() {
+            sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
+            let now = proposer.clock.now();
+            at = whole_second(now);
+            tokio::time::sleep(time_until_past(at, now)).await;
+        }
         consistency = SnapshotConsistency::FileSystem;
         sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
     }
@@ -321,6 +356,14 @@ mod tests {
 
         state.storage.volumes.insert(VOLUME, status);
         state
+    }
+
+    #[test]
+    fn a_share_is_synced_after_the_last_transaction_that_mariadb_replays() {
+        let wait_ms = |at, now| time_until_past(Timestamp(at), Timestamp(now)).as_millis();
+        assert_eq!([7_000, 7_001, 7_999].map(|at| whole_second(Timestamp(at)).0), [7_000, 8_000, 8_000]);
+        assert_eq!([wait_ms(7_001, 7_001), wait_ms(8_000, 8_000), wait_ms(7_001, 9_000)], [1_099, 100, 0]);
+        assert_eq!(wait_ms(900_000, 0), 6_000);
     }
 
     #[test]

@@ -198,12 +198,17 @@ impl<'a> BackupHistory<'a> {
     }
 
     /// The backup of a database or share to restore together with its application at time `at`. For a database this is
-    /// the newest chain (full backup plus log) that covers that time, for a share the backup nearest in time.
+    /// the newest chain (full backup plus log) that covers that time, for a share the first backup from that time on,
+    /// because an earlier one lacks the files of some rows.
     fn companion(&self, files: &CatalogEntry, subject: Subject, at: Timestamp) -> Option<&'a CatalogEntry> {
         let mut entries = self.on_line_of(files, subject, at).into_iter();
         match self.entries(subject).first()?.backup.chain {
             Some(_) => entries.rfind(|entry| (entry.backup.earliest()..=entry.backup.at).contains(&at)),
-            None => entries.min_by_key(|entry| entry.backup.at.0.abs_diff(at.0)),
+            None => {
+                // The first share of another application has its own place in a run, which may be earlier.
+                let usable = entries.filter(|entry| entry.backup.at >= at || !entry.backup.parts.is_empty());
+                usable.min_by_key(|entry| entry.backup.at.0.abs_diff(at.0))
+            }
         }
     }
 

@@ -13,7 +13,7 @@ use std::{io, time::Duration};
 use futures::future::{BoxFuture, try_join_all};
 use scp_backend::ClusterError;
 use scp_model::{
-    Actor, Command, ImageId, NodeId, Report, ResourceId, Subject, Text, Unit, VmId,
+    Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Subject, Text, Unit, VmId,
     app::InstanceKey,
     fact::ReportBatch,
     vm::{VmPhase, snapshot::SnapshotConsistency},
@@ -38,7 +38,7 @@ use crate::{
     workloads::{
         chunks::Engines,
         vm_capture::{HeldVolume, about, driver, failed, held_volume},
-        volume_capture::{SYNC_TIMEOUT, lineage, share_server, sync},
+        volume_capture::{SYNC_TIMEOUT, lineage, share_server, sync, time_until_past},
     },
 };
 
@@ -175,6 +175,10 @@ impl Snapshots {
             return Err(about(&state, *volume, "it is being reverted, restored or deleted"));
         }
 
+        for &volume in &order.volumes {
+            self.await_databases(&state, volume, id).await?;
+        }
+
         // Freeze the guest before holding writes, because freezing makes it flush its own writes.
         let guest = match order.vm {
             Some(vm) => self.engines.hypervisor.freeze(vm).await,
@@ -204,6 +208,22 @@ impl Snapshots {
             (false, false) => SnapshotConsistency::Crash,
         };
         Ok(TakenSnapshot { id, at, consistency })
+    }
+
+    /// A rollback returns an application's databases to the time at which its snapshot was begun. Syncs the files of all
+    /// those rows, which a running task may still be writing.
+    async fn await_databases(&self, state: &State, volume: ResourceId, id: ImageId) -> io::Result<()> {
+        let snapshot = state.storage.volumes.get(&volume).and_then(|status| status.snapshot(id));
+        let Some(snapshot) = snapshot else { return Ok(()) };
+        let SnapshotOwner::Release { app, .. } = snapshot.owner else { return Ok(()) };
+        let has_databases = state.app(app).is_some_and(|app| !app.spec.template.databases.is_empty());
+        if !has_databases || state.level < Level::FIFTH {
+            return Ok(());
+        }
+
+        sleep(time_until_past(snapshot.at, self.proposer.clock.now())).await;
+        let Some(server) = share_server(state, volume) else { return Ok(()) };
+        sync(&self.proposer, &self.engines, server, volume, SYNC_TIMEOUT).await.map_err(failed)
     }
 
     async fn take_held(&self, volumes: &[ResourceId], id: ImageId, index: u64) -> io::Result<Vec<Report>> {
@@ -272,9 +292,11 @@ impl Snapshots {
             tracing::warn!(app = %key.app, ?taken, "a release continues without a snapshot");
             self.report(volume_reports(&[share], ImageId(Uuid::new_v4()), &SnapshotReport::Begin(owner)))
                 .await?;
-        } else if state.app(key.app).is_some_and(|app| !app.spec.template.databases.is_empty()) {
-            // Wait for the next second. MariaDB restores only to whole seconds, so the new release must not
-            // write in the snapshot's second.
+        } else if state.level < Level::FIFTH
+            && state.app(key.app).is_some_and(|app| !app.spec.template.databases.is_empty())
+        {
+            // At this level the snapshot has the time of its end. MariaDB restores only to whole seconds, so the new
+            // release must not write in that second.
             sleep(Duration::from_millis(1000 - self.proposer.clock.now().0 % 1000)).await;
         }
 

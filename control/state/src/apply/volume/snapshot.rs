@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    ImageId, Kind, NodeId, OperationId, ResourceId, ResourceKey, Subject,
+    ImageId, Kind, Level, NodeId, OperationId, ResourceId, ResourceKey, Subject,
     command::RetireImage,
     image::{Firmware, Image, ImageSource},
     message,
@@ -152,6 +152,7 @@ impl Change<'_> {
         report: &SnapshotReport,
     ) {
         let at = self.now();
+        let level = self.state.level;
         let Some(status) = self.state.storage.volumes.get_mut(&volume) else { return };
         let is_whole = status.fill.is_none() && status.reverting.is_none();
         let position = status.snapshots.iter().position(|snapshot| snapshot.id == id);
@@ -180,7 +181,10 @@ impl Change<'_> {
                 let holders = holders.iter().copied().filter(|holder| status.is_current(*holder)).collect();
                 let snapshot = &mut status.snapshots[index];
                 snapshot.holders = holders;
-                snapshot.at = at;
+                // Databases return to the time of a release's snapshot, so it must not be later than the files.
+                if level < Level::FIFTH || !matches!(snapshot.owner, SnapshotOwner::Release { .. }) {
+                    snapshot.at = at;
+                }
                 snapshot.is_taken = !snapshot.holders.is_empty();
             }
             (&SnapshotReport::Held { replica, is_held }, Some(index))

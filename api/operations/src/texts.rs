@@ -40,6 +40,11 @@ scp_model::catalogue! {
     free_some_or_add_server() = "Free some, or add a server";
 
     see_what_has_backups() = "See what has backups";
+    last_restore_point_up_to(to, at) = "The last restore point up to {to} is of {at}. Changes after it are not restored.";
+    backups_of_database_lack_moment(name, to) = "the backups of database {name} do not have the moment {to}";
+    restore_nearest_earlier_moment() = "Restore the nearest earlier moment";
+    restore_nearest_later_moment() = "Restore the nearest later moment";
+    restore_moment_from_servers() = "Restore that moment from the backups on the city's servers";
     project_has_all_backup_could(name) = "project {name} has all that the backup could restore";
     restore_copy() = "Restore a copy";
 

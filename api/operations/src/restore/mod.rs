@@ -19,6 +19,7 @@ pub mod data;
 mod fill;
 pub mod in_place;
 mod load;
+mod moment;
 mod proof;
 mod select;
 mod verify;
@@ -69,6 +70,9 @@ pub struct Request {
     object: SavedObject,
     purpose: Purpose,
     point: Point,
+    /// The time that the user has asked for.
+    #[serde(default)]
+    to: Option<Timestamp>,
     /// Restore points for the object's services that are backed up separately. If several include the same
     /// share or database, the first determines the time to which it is restored.
     services: Vec<Point>,
@@ -123,6 +127,7 @@ impl Request {
             object: point.object.clone(),
             purpose,
             point: Point::new(point),
+            to,
             services: services.iter().map(Point::new).collect(),
             in_place: None,
         }
@@ -231,6 +236,12 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     if state.residency.erasures.contains_key(&request.project) {
         return Err(Problem::new(Code::WrongState, "the project was erased meanwhile")
             .remedy(texts::see_what_has_backups().colon(&"scpctl backup list --all-projects")));
+    }
+
+    if let Some(to) = request.to
+        && request.point.at < to
+    {
+        note(run, texts::last_restore_point_up_to(&v1::Time(to), &v1::Time(request.point.at)));
     }
 
     let has_created_project = run.record().is_some_and(|record| record.created.contains(&owner));

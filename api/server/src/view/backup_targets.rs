@@ -479,6 +479,7 @@ pub(super) fn report_verb(report: &TargetReport) -> &'static str {
         | RepositoryReport::Damage(_)
         | RepositoryReport::Skipped { .. }
         | RepositoryReport::Discovered { .. }
+        | RepositoryReport::Wanted(_)
         | RepositoryReport::Broken(_)
         | RepositoryReport::Revived => ROUTINE,
     }

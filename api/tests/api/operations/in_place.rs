@@ -102,7 +102,9 @@ async fn a_database_goes_back_with_its_bindings_once_two_people_agree() {
     let former = living(&city, Kind::Database, "ledger").key();
     city.put("manager", RULE, json!({ "approvers": ["manager", "auditor"] })).await.ok();
 
-    let request = go_back("database", "ledger", then);
+    // A database returns only to a moment that its backups have.
+    let saved_at = Timestamp(then.0 - 1000);
+    let request = go_back("database", "ledger", saved_at);
     let number = opened(city.post("member", RESTORE, request.clone()).await);
     for user in ["manager", "auditor"] {
         approve(&city, user, &number).await.ok();

@@ -9,6 +9,7 @@ mod footprint;
 mod in_place;
 mod jobs;
 mod kinds;
+mod moments;
 mod point_in_time;
 mod quiet;
 mod restores;

@@ -18,7 +18,7 @@ use crate::{
 pub struct Restore {
     #[command(flatten)]
     pub(super) saved: Saved,
-    /// The last restore point up to this time, such as "yesterday 14:00" [default: the newest]
+    /// The last restore point up to this time, such as "yesterday 14:00"; for a database, exactly this moment [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = moment)]
     pub(super) to: Option<Time>,
     /// Create a copy with this name

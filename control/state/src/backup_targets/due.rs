@@ -79,7 +79,12 @@ impl Plan<'_> {
         let is_pending = has_missed(turn)
             || match &status.failure {
                 Some(failure) => failure.may_retry(now),
-                None => has_new_object || status.saved_index < follows || self.lacks_image(backup),
+                None => {
+                    has_new_object
+                        || status.due_from > 0
+                        || status.saved_index < follows
+                        || self.lacks_image(backup)
+                }
             };
 
         let damaged_at =

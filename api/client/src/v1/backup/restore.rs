@@ -15,7 +15,7 @@ pub struct BackupRestore {
     pub project: Option<String>,
     /// The target. Default: the one with the newest backup.
     pub from: Option<String>,
-    /// The last restore point up to this time is used. Default: the newest.
+    /// The last restore point up to this time is used. A database gets exactly this moment, or is refused. Default: the newest.
     pub to: Option<Time>,
     /// Creates a copy with this name. By default, a lost or deleted object is restored in place.
     #[serde(rename = "as")]

@@ -62,7 +62,7 @@ pub(crate) async fn prove_backup(call: Call, Body(body): Body<v1::BackupProve>) 
 async fn start(mut call: Call, body: v1::BackupRestore, purpose: Purpose) -> Answer {
     let id = workflow::id(&call);
     if call.state.operations.get(id).is_none() {
-        let (request, owner) = admit_when_listed(&mut call, &body, purpose).await?;
+        let (request, owner) = admit_at_moment(&mut call, &body, purpose).await?;
         call.may_read(Access::Content, owner).await?;
         if let Some(in_place) = &request.in_place {
             check_switch(&call, &in_place.switch).await?;
@@ -79,6 +79,27 @@ async fn start(mut call: Call, body: v1::BackupRestore, purpose: Purpose) -> Ans
 
     let operation = call.made(call.state.operations.get(id))?;
     call.answer(StatusCode::ACCEPTED, &operation_view::operation(&call, operation))
+}
+
+/// Like [`admit_when_listed`], but gives a database exactly the requested moment, or refuses.
+async fn admit_at_moment(call: &mut Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
+    let admitted = admit_when_listed(call, body, purpose.clone()).await;
+    let Some(v1::Time(to)) = body.to else { return admitted };
+    if is_not_found(&admitted) && SavedKind::from_word(&body.kind) == Some(SavedKind::Database) {
+        // The moment may be before the first backup.
+        let newest = v1::BackupRestore { to: None, ..body.clone() };
+        let Ok((request, _)) = admit(call, &newest, purpose) else { return admitted };
+        return Err(request.refuse_moment(call, body, to));
+    }
+
+    let (request, owner) = admitted?;
+    if !request.misses(to) {
+        return Ok((request, owner));
+    }
+
+    request.ship_log(call, to).await?;
+    let (request, owner) = admit(call, body, purpose)?;
+    if request.misses(to) { Err(request.refuse_moment(call, body, to)) } else { Ok((request, owner)) }
 }
 
 /// Like [`admit`], but does not deny a backup that a rebuilt city has yet to find, such as that of a project

@@ -127,4 +127,6 @@ pub enum RepositoryReport {
     Broken(Vec<Digest>),
     /// The repository's deleted files were recovered. The snapshots in them are not in the catalog yet.
     Revived,
+    /// A restore needs this database's newest log, so its backup is due.
+    Wanted(Subject),
 }

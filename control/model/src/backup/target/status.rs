@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{HOUR_MS, MINUTE_MS};
-use crate::{Digest, NodeId, Timestamp, backoff::Backoff, backup::saved::SavedProject};
+use crate::{Digest, NodeId, Since, Timestamp, backoff::Backoff, backup::saved::SavedProject};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryStatus {
@@ -79,6 +79,9 @@ pub struct SavedStatus {
     pub vanished_at: Option<Timestamp>,
     pub proof: Option<RestoreProof>,
     pub proof_failure: Option<AttemptFailure>,
+    /// The object is due until a backup that began at or after this Raft index succeeds; 0 if none is awaited.
+    #[serde(default, with = "Since::<5>")]
+    pub due_from: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -106,6 +106,7 @@ impl State {
                 self.backups.repositories.contains_key(key) && self.may_adopt(key, entry)
             }
             RepositoryReport::Adopted(entries) => return entries.iter().try_for_each(check_entry_size),
+            RepositoryReport::Wanted(_) => self.backups.repositories.contains_key(key),
             RepositoryReport::Discovered { .. } => self.may_discover(key),
             RepositoryReport::Expired(snapshots) => {
                 let repository = self.backups.repositories.get(key);
@@ -205,6 +206,9 @@ impl State {
             status.reread_at = now;
         }
 
+        if ticket.index >= status.due_from {
+            status.due_from = 0;
+        }
         status.saved_at = Some(now);
         status.failure = None;
         // For the backup of the city's state, record the Raft index at which it was scheduled (`ticket.index`). Other
@@ -272,6 +276,7 @@ impl State {
 impl Change<'_> {
     fn record_report(&mut self, key: &RepositoryKey, node: NodeId, report: &RepositoryReport) {
         let now = self.now();
+        let index = self.index;
         let reporter = self.actor_name();
 
         let state = &mut *self.state;
@@ -309,6 +314,7 @@ impl Change<'_> {
                 repository.status.sealed_password = Some(sealed_password.clone());
                 state.adopt_rule(key, approvers.as_ref());
             }
+            RepositoryReport::Wanted(item) => repository.objects.entry(*item).or_default().due_from = index,
             RepositoryReport::Expired(snapshots) => repository.expire(snapshots),
             RepositoryReport::Gone(snapshots) => state.record_gone(key, &mut repository, snapshots),
             RepositoryReport::Maintained { task, failure } => {

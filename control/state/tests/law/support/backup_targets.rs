@@ -96,6 +96,7 @@ fn report(world: &mut World, verb: &str, line: &Line<'_>) -> RepositoryReport {
             let item = volume(world, line.subject(1));
             RepositoryReport::Saved { ticket: None, entry: entry(world, item) }
         }
+        "wanted" => RepositoryReport::Wanted(volume(world, line.subject(1))),
         "damage" => RepositoryReport::Damage(line.setting("why").map(str::to_owned)),
         "removed" => RepositoryReport::Removed {
             locked_until: line.number("locked").map(|ms| world.now().plus_ms(ms)),

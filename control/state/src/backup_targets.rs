@@ -10,6 +10,7 @@
 //! | `points` | which backups a restore uses |
 //! | `proofs` | which services get a test restore |
 //! | `recovery` | which backup each lost object returns to |
+//! | `releases` | which release of an application a backup's data belongs to |
 
 mod due;
 mod expiry;
@@ -19,6 +20,7 @@ mod namesakes;
 mod points;
 mod proofs;
 mod recovery;
+mod releases;
 mod rows;
 
 use std::sync::Arc;

@@ -140,6 +140,7 @@ impl Request {
             project,
             purpose: Purpose::Copy(object.name.clone()),
             point: Point { subject: object.subject, at, snapshots: Vec::new() },
+            to: None,
             object,
             services: Vec::new(),
             in_place: Some(InPlace { switch, is_from_trash: true }),

@@ -59,22 +59,37 @@ impl Request {
         (earlier, later.into_iter().min())
     }
 
-    /// Sends the log to the target if only the living database has the moment. Returns when that has ended, or has
-    /// taken too long.
-    pub async fn ship_log(&self, call: &mut Call, to: Timestamp) -> Result<(), Problem> {
-        let state = call.state.clone();
+    /// Whether only the living database has the moment, and its log can be sent to the target.
+    fn can_ship_log(&self, call: &Call, to: Timestamp) -> bool {
+        let state = &call.state;
         let key = self.repository();
-        let item = self.object.subject;
         let now = call.cluster().now();
-        let (_, later) = self.nearest(&state, to);
+        let (_, later) = self.nearest(state, to);
         let can_send = state.level >= Level::FIFTH
             && state.may_write_to(&key.target)
             && state.sending_hold(&key, now).is_none()
             && state.backup_worker(&key, now).is_some();
-        if later.is_some() || !can_send || !self.is_in_archive(call, to) || call.is_dry_run() {
+        later.is_none() && can_send && self.is_in_archive(call, to)
+    }
+
+    /// A dry run sends no log, so it takes the moment that the real request would get.
+    pub fn assume_shipped_log(&mut self, call: &Call, to: Timestamp) {
+        if call.is_dry_run() && self.misses(to) && self.can_ship_log(call, to) {
+            self.point.at = to;
+        }
+    }
+
+    /// Sends the log to the target if only the living database has the moment. Returns when that has ended, or has
+    /// taken too long.
+    pub async fn ship_log(&self, call: &mut Call, to: Timestamp) -> Result<(), Problem> {
+        if call.is_dry_run() || !self.can_ship_log(call, to) {
             return Ok(());
         }
 
+        let state = call.state.clone();
+        let key = self.repository();
+        let item = self.object.subject;
+        let now = call.cluster().now();
         let node = call.cluster().node();
         let identity = call.made(state.backups.targets.get(&self.target))?.access.identity.clone();
         let report = TargetReport::Repository(key.project, RepositoryReport::Wanted(item));

@@ -81,6 +81,11 @@ impl AppStatus {
         self.releases.get(&self.next.or(self.live)?)
     }
 
+    /// Whether the release that is being rolled out has an instance that may change the application's files and tables.
+    pub fn is_migrating(&self) -> bool {
+        self.instances.values().any(|instance| Some(instance.release) == self.next && instance.job.merges())
+    }
+
     /// Whether a persistent application's new release needs preparation before the live one stops: copying
     /// its files to the share, or fetching and unpacking a root file system.
     pub fn needs_staging(&self, release: u64) -> bool {
@@ -117,6 +122,9 @@ pub struct Release {
     /// Whether the job that prepares the release's files for merging ([`Job::Stage`]) has succeeded.
     #[serde(default, with = "Since::<4>")]
     pub is_staged: bool,
+    /// When its rollout made the release live; 0 if that is unknown.
+    #[serde(default, with = "Since::<5>")]
+    pub live_at: Timestamp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -349,6 +349,11 @@ pub enum OperationUpdate {
     /// An export's download operation becomes the owner of a snapshot in its project. The snapshot must be
     /// unclaimed, or belong to another download.
     KeepSnapshot(ImageId),
+    /// The data that is about to be restored belongs to this release, so its code and variables become live again.
+    ReturnToRelease {
+        app: ResourceId,
+        release: u64,
+    },
 }
 
 impl Operation {

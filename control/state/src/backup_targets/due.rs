@@ -2,7 +2,7 @@
 //!
 //! A run has no record: an item is due until it has been attempted in the current turn. An item also *follows* others, and is
 //! saved again after each of their backups: an application's databases and further shares follow its files, a project follows its
-//! items, and the city follows everything.
+//! items, and the city follows everything. A [release](super::releases) makes its application's items due.
 
 use std::collections::BTreeMap;
 
@@ -92,7 +92,7 @@ impl Plan<'_> {
         let rereads = status.saved_at.is_some()
             && (now.since_ms(status.reread_at) >= REREAD_MS || Some(status.reread_at) < damaged_at);
         let mut needed = backup.parts.iter().flat_map(|part| &part.uses).chain([&item]);
-        let is_ready = !needed.any(|needed| self.awaits_first_full(*needed));
+        let is_ready = !needed.any(|needed| self.awaits_first_full(*needed)) && !self.awaits_rollout(backup);
         let waits_since = status.saved_at.unwrap_or(created_at.max(target.added_at));
 
         ItemStanding {
@@ -116,6 +116,16 @@ impl Plan<'_> {
         let saved: Vec<_> =
             entries.map(|entry| &entry.backup.images).filter(|digests| !digests.is_empty()).collect();
         backup.images.iter().any(|digest| !saved.iter().any(|digests| digests.contains(digest)))
+    }
+
+    /// Whether a share would be saved between two releases, with data that belongs to neither.
+    fn awaits_rollout(&self, backup: &BackupDescription) -> bool {
+        backup.item.kind == SavedKind::Share
+            && backup
+                .releases
+                .keys()
+                .filter_map(|app| self.state.app(*app))
+                .any(|app| app.status.is_migrating())
     }
 
     fn awaits_first_full(&self, subject: Subject) -> bool {

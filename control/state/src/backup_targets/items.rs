@@ -118,6 +118,7 @@ impl State {
             data_bytes: 0,
             consistency: None,
             images,
+            releases: self.releases_to_back_up(item),
         })
     }
 

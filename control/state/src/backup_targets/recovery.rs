@@ -3,12 +3,13 @@
 //! # Guarantees
 //! - No backup is chosen from a catalog that may lack a newer one, unless the administrator has named a time.
 //! - The shares and databases of an application with files return to one instant.
+//! - Data is restored together with [its release](super::releases), and to a time whose release the state has.
 //! - The target that the city was rebuilt from has priority for the lost city's backups. Otherwise the newest backup wins.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use scp_model::{
-    Kind, ProjectId, ResourceKey, Subject, Timestamp,
+    Kind, ProjectId, ResourceId, ResourceKey, Subject, Timestamp,
     backup::target::{
         AttemptFailure, CatalogEntry, RecoveryChoice, RepositoryKey, RepositoryTask, SavedKind,
     },
@@ -52,6 +53,8 @@ pub struct ChosenBackup {
     pub later: Option<Timestamp>,
     /// The instant of a newer backup that is damaged, or has disappeared from the target.
     pub vanished: Option<Timestamp>,
+    /// The release that each application had with this data; `None` if the state does not have that release.
+    pub releases: BTreeMap<ResourceId, Option<u64>>,
 }
 
 /// The stages of a recovery, in the order in which they run.
@@ -74,6 +77,7 @@ impl ChosenBackup {
             app,
             later: None,
             vanished: None,
+            releases: BTreeMap::new(),
         }
     }
 }
@@ -82,7 +86,6 @@ impl ChosenBackup {
 struct Sources<'a> {
     state: &'a State,
     choice: &'a RecoveryChoice,
-    project: Option<ProjectId>,
     keys: Vec<RepositoryKey>,
     histories: Vec<BackupHistory<'a>>,
 }
@@ -92,7 +95,7 @@ impl<'a> Sources<'a> {
         let targets = state.backups.targets.keys();
         let keys: Vec<_> = targets.map(|target| RepositoryKey { target: target.clone(), project }).collect();
         let histories = keys.iter().filter_map(|key| state.backup_history(key)).collect();
-        Self { state, choice, project, keys, histories }
+        Self { state, choice, keys, histories }
     }
 
     fn is_selected(&self, key: &RepositoryKey) -> bool {
@@ -114,14 +117,48 @@ impl<'a> Sources<'a> {
         })
     }
 
+    /// The best restore point whose data belongs to releases of `apps` that the state has, or else the best of all.
+    fn best_with_releases(&self, subject: Subject, apps: &[ResourceId]) -> Option<RestorePoint<'a>> {
+        let best = self.best(subject, self.choice.to)?;
+        let mut point = best.clone();
+        loop {
+            let pairings =
+                apps.iter().filter_map(|app| self.state.pairing(*app, &point.entry.backup, point.at));
+            let limit = pairings.map(|pairing| pairing.at).fold(point.at, Timestamp::min);
+            if limit == point.at {
+                return Some(point);
+            }
+
+            let Some(earlier) = self.best(subject, Some(limit)) else { return Some(best) };
+            point = earlier;
+        }
+    }
+
+    /// See [`ChosenBackup::releases`]. Applications that had no live release yet are left out.
+    fn releases_at(
+        &self,
+        point: &RestorePoint<'_>,
+        apps: &[ResourceId],
+    ) -> BTreeMap<ResourceId, Option<u64>> {
+        let backup = &point.entry.backup;
+        let mut releases = BTreeMap::new();
+        for &app in apps {
+            let saved = self.state.releases_in(app, backup);
+            if saved.iter().any(|release| release.live_at.is_some_and(|live_at| live_at <= point.at)) {
+                let pairing =
+                    self.state.pairing(app, backup, point.at).filter(|pairing| pairing.at == point.at);
+                releases.insert(app, pairing.map(|pairing| pairing.release));
+            }
+        }
+        releases
+    }
+
     /// The newest restore point of an application that uses this volume or database, and has lost its files.
     fn of_application(&self, store: Subject) -> Option<RestorePoint<'a>> {
         let state = self.state;
-        let apps =
-            state.resources_in(self.project?, Kind::App).map(|resource| Subject::Resource(resource.key()));
-        let points = apps
-            .filter(|app| state.stores_of(*app).contains(&store))
-            .filter_map(|app| self.best(app, self.choice.to));
+        let points = state.apps_using(store).into_iter().filter_map(|id| {
+            self.best_with_releases(Subject::Resource(ResourceKey { kind: Kind::App, id }), &[id])
+        });
         let with_lost_files = points.filter(|point| {
             let files = &point.entry.backup;
             files.item.kind == SavedKind::Share
@@ -141,14 +178,18 @@ impl<'a> Sources<'a> {
 
         let with_files = self.of_application(subject).and_then(|point| {
             let entry = point.entries().into_iter().find(|entry| entry.backup.item.subject == subject)?;
-            Some(ChosenBackup::new(&point, entry, Some(point.object.subject)))
+            let Subject::Resource(app) = point.object.subject else { return None };
+            let releases = self.releases_at(&point, &[app.id]);
+            Some(ChosenBackup { releases, ..ChosenBackup::new(&point, entry, Some(point.object.subject)) })
         });
 
         let backup = match with_files {
             Some(backup) => backup,
             None => {
-                let point = self.best(subject, to)?;
-                ChosenBackup::new(&point, point.entry, None)
+                let apps = self.state.apps_using(subject);
+                let point = self.best_with_releases(subject, &apps)?;
+                let releases = self.releases_at(&point, &apps);
+                ChosenBackup { releases, ..ChosenBackup::new(&point, point.entry, None) }
             }
         };
 

@@ -16,6 +16,7 @@ mod properties;
 mod prose;
 mod queries;
 mod residency;
+mod restore_points;
 mod retired_ids;
 mod roots;
 mod support;

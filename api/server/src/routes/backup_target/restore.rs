@@ -92,7 +92,8 @@ async fn admit_at_moment(call: &mut Call, body: &v1::BackupRestore, purpose: Pur
         return Err(request.refuse_moment(call, body, to));
     }
 
-    let (request, owner) = admitted?;
+    let (mut request, owner) = admitted?;
+    request.assume_shipped_log(call, to);
     if !request.misses(to) {
         return Ok((request, owner));
     }

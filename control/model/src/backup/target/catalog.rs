@@ -1,10 +1,16 @@
 //! The catalog: an index of the complete snapshots in a target's repositories.
 
-use std::{collections::BTreeSet, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{CityId, Digest, Name, ProjectId, Since, Subject, Timestamp, vm::snapshot::SnapshotConsistency};
+use crate::{
+    CityId, Digest, ImageId, Name, ProjectId, ResourceId, Since, Subject, Timestamp,
+    vm::snapshot::SnapshotConsistency,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RepositoryKey {
@@ -80,6 +86,19 @@ pub struct BackupDescription {
     pub consistency: Option<SnapshotConsistency>,
     /// The images and archives in the backup of a project or of the city.
     pub images: BTreeSet<Digest>,
+    /// For a share or a database: the releases of each application that uses it, the oldest first.
+    #[serde(default, with = "Since::<5>")]
+    pub releases: BTreeMap<ResourceId, Vec<SavedRelease>>,
+}
+
+/// A release that has used an application's data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedRelease {
+    /// Identifies the release. A city that was rebuilt to an earlier time uses its number again.
+    pub created_at: Timestamp,
+    /// `None` while it is being rolled out.
+    pub live_at: Option<Timestamp>,
+    pub package: ImageId,
 }
 
 /// A database's backup chain: one full backup, and the WAL or binlog written since.

@@ -188,8 +188,16 @@ impl Change<'_> {
         let code = if template.program.needs_build { built } else { Some(template.package) };
         let number = status.releases.keys().next_back().map_or(1, |last| last + 1);
         let phase = ReleasePhase::Building;
-        let release =
-            Release { template, code, root, phase, created_at, waiting_since: created_at, is_staged: false };
+        let release = Release {
+            template,
+            code,
+            root,
+            phase,
+            created_at,
+            waiting_since: created_at,
+            is_staged: false,
+            live_at: Timestamp(0),
+        };
         status.releases.insert(number, release);
 
         status.next = Some(number);
@@ -229,6 +237,33 @@ impl Change<'_> {
         if release.code.is_some() {
             step::promote(self, id);
         }
+    }
+
+    /// Makes a copy of a kept release live, without a rollout: the data that is restored has had its release command.
+    pub(super) fn return_to_release(&mut self, id: ResourceId, number: u64) {
+        let Some(template) = self.state.template_for_return(id, number) else { return };
+        let app = self.state.app(id).expect(KNOWN);
+        let former = app.status.releases[&number].clone();
+        let spec = Spec::App(App { template: template.clone(), ..app.spec.clone() });
+        let now = self.now();
+        let level = self.state.level;
+
+        let status = self.app_status(id);
+        cancel_rollout(status);
+        let copy = status.releases.keys().next_back().map_or(1, |last| last + 1);
+        status.releases.insert(copy, Release { template, created_at: now, is_staged: true, ..former });
+        status.next = Some(copy);
+        step::promote(self, id);
+
+        // The restored data has not seen the later releases, so their release commands have to run again.
+        let status = self.app_status(id);
+        for (_, later) in status.releases.range_mut(number + 1..copy) {
+            if later.phase.was_live() {
+                later.phase = ReleasePhase::Cancelled;
+            }
+        }
+        prune_releases(status, level);
+        self.respec(key_of(id), spec);
     }
 
     /// Marks a release as failed, if it is being rolled out.

@@ -4,10 +4,10 @@
 //! - No step takes the last healthy instance from a running application, whatever was planned. A persistent application is the
 //!   exception: its instance has to end before the next one starts.
 //! - Two releases never use the same persistent files at once.
-//! - A release becomes live only with a healthy instance on a node that is up, except in a rollback with data.
+//! - A release becomes live only with a healthy instance on a node that is up, except in a rollback with data or a recovery.
 
 use scp_model::{
-    Epoch, Name, NodeId, ResourceId, Timestamp,
+    Epoch, Level, Name, NodeId, ResourceId, Timestamp,
     app::{
         InstanceKey,
         order::InstanceRun,
@@ -153,6 +153,7 @@ fn may_place(state: &State, app: AppRecord<'_>, number: u64, job: Job, node: Nod
 
 pub(super) fn promote(change: &mut Change<'_>, app: ResourceId) {
     let now = change.now();
+    let creates_restore_point = change.state.level >= Level::FIFTH;
     let status = change.app_status(app);
     let Some(release) = status.next.take() else { return };
     let former = status.live.replace(release);
@@ -168,6 +169,11 @@ pub(super) fn promote(change: &mut Change<'_>, app: ResourceId) {
         status.instances.values_mut().filter(|instance| instance.is_web() && instance.release != release)
     {
         old.draining_since.get_or_insert(now);
+    }
+
+    if creates_restore_point {
+        status.releases.get_mut(&release).expect(KNOWN).live_at = now;
+        change.state.request_restore_point(app, change.index);
     }
 
     change.app_event(app, AppEvent::ReleaseLive { release });

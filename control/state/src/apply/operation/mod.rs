@@ -130,6 +130,7 @@ fn updated(
         OperationUpdate::KeepSnapshot(id) => change.keep_snapshot(&operation, id),
         OperationUpdate::RestartEmpty(key) => change.restart_empty(key)?,
         OperationUpdate::FilesReverted(app) => change.accept_reverted_files(app),
+        OperationUpdate::ReturnToRelease { app, release } => change.return_to_release(app, release),
         OperationUpdate::StartStage(stage) => {
             if operation.checkpoints.contains_key(CANCEL_REQUESTED) {
                 operation.phase = OperationPhase::Cancelled;

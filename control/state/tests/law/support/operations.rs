@@ -59,7 +59,7 @@ fn as_import(copy: &Work) -> Work {
 }
 
 /// Parses `operation NAME ACTION`. ACTION is `start`, `assign`, `claim`, `fill VOLUME STEP`,
-/// `fetch fetched=FILES`, `fail` or `cancel`. `runner=` names the executing node, by default `a`.
+/// `fetch fetched=FILES`, `return APP release=1`, `fail` or `cancel`. `runner=` names the executing node, by default `a`.
 pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Command, Actor)> {
     let (id, epoch) = (line.verb == "operation").then(|| id_and_epoch(world, line, line.subject(0)))?;
     let CreateImage { id: image, project, name, visibility, .. } = words::create_image(world, line);
@@ -87,6 +87,12 @@ pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option
         "fetch" => {
             let files = super::versions::fetched(world, line).expect("fetched=FILES").id;
             let update = OperationUpdate::Fetch { files, project, name: work.name().clone() };
+            (OperationChange::Update { epoch, runner, update }, Actor::Node(runner))
+        }
+        "return" => {
+            let app = resources::id(world, Kind::App, line.subject(2));
+            let update =
+                OperationUpdate::ReturnToRelease { app, release: line.number("release").unwrap_or(1) };
             (OperationChange::Update { epoch, runner, update }, Actor::Node(runner))
         }
         "cancel" => (OperationChange::Cancel, root),

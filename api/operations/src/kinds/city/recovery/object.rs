@@ -3,7 +3,7 @@
 use scp_api_core::run::Run;
 use scp_client::{problem::Code, v1::Problem};
 use scp_model::{
-    Command, ImageId, Kind, ResourceId, ResourceKey, Subject,
+    Command, ImageId, Kind, Level, ResourceId, ResourceKey, Subject,
     backup::target::{CatalogEntry, RecoveryChoice, RepositoryKey, SavedKind},
     command::ChangeResource,
     database::Database,
@@ -19,7 +19,10 @@ use scp_state::{
 };
 
 use super::report;
-use crate::restore::data::{self, Repository, Source};
+use crate::{
+    restore::data::{self, Repository, Source},
+    texts,
+};
 
 /// Keeps the last repository open, because the objects of one project are restored consecutively.
 #[derive(Default)]
@@ -60,6 +63,7 @@ impl Reader {
         }
 
         let source = self.open(run, &backup.repository, &backup.entry).await?;
+        return_to_releases(run, backup).await?;
         let is_saved = source.backup.volumes().contains_key(&key.id);
         match backup.entry.backup.item.kind {
             SavedKind::Database => data::fill_database(run, &source, key.id, backup.at).await?,
@@ -103,6 +107,26 @@ impl Reader {
         }
         Err(problem)
     }
+}
+
+/// Gives the applications the releases of their data. That comes first, because they start as soon as the data is back.
+async fn return_to_releases(run: &mut Run, backup: &ChosenBackup) -> Result<(), Problem> {
+    for (&app, &release) in &backup.releases {
+        let state = run.call.state.clone();
+        let title = report::title(&state, Subject::Resource(ResourceKey { kind: Kind::App, id: app }));
+        match release {
+            Some(release) if state.template_for_return(app, release).is_none() => {}
+            Some(release) if state.level >= Level::FIFTH => {
+                run.update(OperationUpdate::ReturnToRelease { app, release }).await?;
+                run.say(texts::app_returns_to_release_of_data(&title, &release).into());
+            }
+            Some(_) | None => {
+                let command = format!("scpctl restore app {app} --as NEW");
+                run.say(texts::warning_app_keeps_other_release(&title).colon(&command).into());
+            }
+        }
+    }
+    data::renew(run).await
 }
 
 pub(super) async fn restart_empty(run: &Run, key: ResourceKey) -> Result<(), Problem> {

@@ -143,6 +143,9 @@ pub struct LocalRebuild {
     pub to: Option<Time>,
     /// If set, backups that the target received after this time, by its own clock, are ignored.
     pub as_of: Option<Time>,
+    /// See [`crate::v1::RecoveryStart::latest_databases`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latest_databases: Option<bool>,
     pub is_rehearsal: bool,
     /// Allows the repair of a damaged index. The takeover of the targets is a request to the rebuilt city.
     #[serde(default)]

@@ -8,6 +8,7 @@ scp_model::catalogue! {
     app_rolling_out_release(name) = "app {name} is rolling out a release";
 
     has_no_intact_backup_for() = "it has no intact backup for the chosen time and target";
+    warning_later_rows_lack_files(title, at) = "warning: the rows that {title} got after {at} may lack their files";
     app_returns_to_release_of_data(title, release) = "The restored data of {title} belongs to release {release}, which is live again. Push any later release again.";
     warning_app_keeps_other_release(title) = "warning: {title} cannot return to the release of its restored data. For a copy with that release";
 

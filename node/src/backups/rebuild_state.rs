@@ -23,7 +23,7 @@ use scp_client::{
 use scp_keys::Custody;
 use scp_model::{
     CityId, Digest, Name, Timestamp,
-    backup::target::{TargetAccess, TargetCredentials, TargetLocation, TargetProtection},
+    backup::target::{RecoveryChoice, TargetAccess, TargetCredentials, TargetLocation, TargetProtection},
     encryption::{keys::Wrapped, secret::key_of},
 };
 use scp_state::State;
@@ -138,6 +138,7 @@ pub async fn read(
 
     let time_limits = [request.to.map(|time| time.0), as_of];
     state.expect_recovery(&name, access, time_limits.into_iter().flatten().min())?;
+    state.expect_choice(&RecoveryChoice { latest_databases: request.latest_databases, ..Default::default() });
     if let Some(until) = as_of {
         state.distrust_backups_after(until);
     }

@@ -9,6 +9,7 @@ scp_model::catalogue! {
     there_no_complete_backup(what) = "there is no complete backup of {what}";
     from_or_earlier(what, time) = "{what} from {time} or earlier";
     see_restore_points() = "See its restore points";
+    recovery_with_other_choices_running() = "a recovery with another time, target or state of the databases is running";
     several_objects_with_backups_or(what) = "several objects with backups are or were called {what}";
     use_one_their_ids(detail) = "Use one of their ids: {detail}";
 

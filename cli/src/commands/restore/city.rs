@@ -10,6 +10,21 @@ use crate::{app::App, commands::operation, error::Result, moment::moment};
 pub(crate) const NO_BACKUPS: &str = "warning: this city makes no backups, because its original may still use the targets. \
                                      If the original is lost for good: scpctl backup target take-over";
 
+/// The state to which a recovery returns the databases of an application with files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Databases {
+    /// The instant of the application's files. Each row has its file, and later rows are left out
+    Consistent,
+    /// The last saved rows of the same package. Those from after the backup of the files lack their files
+    Latest,
+}
+
+impl Databases {
+    pub fn is_latest(self) -> bool {
+        self == Self::Latest
+    }
+}
+
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Restore the newest backups made by this time [default: the time chosen for the city's rebuild, or no limit]
@@ -18,13 +33,20 @@ pub struct Args {
     /// Only this backup target [default: the one that the city was rebuilt from, then the others]
     #[arg(long, value_name = "TARGET")]
     from: Option<String>,
+    /// The state of applications' databases [default: the choice at the city's rebuild, or consistent]
+    #[arg(long, value_name = "STATE")]
+    databases: Option<Databases>,
     /// Print the operation, and do not wait for it
     #[arg(long)]
     no_wait: bool,
 }
 
 pub(super) async fn run(args: &Args, app: &App) -> Result<()> {
-    let request = RecoveryStart { to: args.to, from: args.from.clone() };
+    let request = RecoveryStart {
+        to: args.to,
+        from: args.from.clone(),
+        latest_databases: args.databases.map(Databases::is_latest),
+    };
     let started = app.client().await?.start_recovery(&request).await?;
     if args.no_wait {
         return app.out.data(&started, operation::show);

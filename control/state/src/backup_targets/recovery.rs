@@ -2,7 +2,8 @@
 //!
 //! # Guarantees
 //! - No backup is chosen from a catalog that may lack a newer one, unless the administrator has named a time.
-//! - The shares and databases of an application with files return to one instant.
+//! - The shares and databases of an application with files return to one instant, unless the administrator chooses the
+//!   databases' latest state. That state ends before the application's next package.
 //! - Data is restored together with [its release](super::releases), and to a time whose release the state has.
 //! - The target that the city was rebuilt from has priority for the lost city's backups. Otherwise the newest backup wins.
 
@@ -53,6 +54,8 @@ pub struct ChosenBackup {
     pub later: Option<Timestamp>,
     /// The instant of a newer backup that is damaged, or has disappeared from the target.
     pub vanished: Option<Timestamp>,
+    /// The instant of the application's files, if this database is restored to a later one.
+    pub files_at: Option<Timestamp>,
     /// The release that each application had with this data; `None` if the state does not have that release.
     pub releases: BTreeMap<ResourceId, Option<u64>>,
 }
@@ -77,6 +80,7 @@ impl ChosenBackup {
             app,
             later: None,
             vanished: None,
+            files_at: None,
             releases: BTreeMap::new(),
         }
     }
@@ -168,6 +172,29 @@ impl<'a> Sources<'a> {
         with_lost_files.max_by_key(|point| point.at)
     }
 
+    /// Moves a database from the instant of its application's files to its latest state, if that was chosen.
+    fn with_later_rows(&self, database: Subject, consistent: ChosenBackup) -> ChosenBackup {
+        let state = self.state;
+        let is_chosen =
+            self.choice.latest_databases.unwrap_or(state.backups.lineage.prefers_latest_databases);
+        if !is_chosen || consistent.entry.backup.chain.is_none() {
+            return consistent;
+        }
+
+        let Some(newest) = self.best(database, self.choice.to) else { return consistent };
+        let apps = state.apps_using(database).into_iter();
+        let limits =
+            apps.filter_map(|app| state.package_kept_until(app, &newest.entry.backup, consistent.at));
+        let point = self.best(database, Some(limits.fold(newest.at, Timestamp::min)));
+        let Some(point) = point.filter(|point| point.at > consistent.at) else { return consistent };
+
+        ChosenBackup {
+            files_at: Some(consistent.at),
+            releases: consistent.releases,
+            ..ChosenBackup::new(&point, point.entry, consistent.app)
+        }
+    }
+
     fn choose(&self, subject: Subject) -> Option<ChosenBackup> {
         let to = self.choice.to;
         if matches!(subject, Subject::Image(_)) {
@@ -184,7 +211,7 @@ impl<'a> Sources<'a> {
         });
 
         let backup = match with_files {
-            Some(backup) => backup,
+            Some(backup) => self.with_later_rows(subject, backup),
             None => {
                 let apps = self.state.apps_using(subject);
                 let point = self.best_with_releases(subject, &apps)?;

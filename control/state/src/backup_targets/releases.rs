@@ -121,6 +121,28 @@ impl State {
         None
     }
 
+    /// The last time up to which an application has kept the package that it had at `since`; `None` if it has got no other.
+    pub(super) fn package_kept_until(
+        &self,
+        app: ResourceId,
+        backup: &BackupDescription,
+        since: Timestamp,
+    ) -> Option<Timestamp> {
+        let (earlier, later): (Vec<SavedRelease>, Vec<SavedRelease>) = self
+            .releases_in(app, backup)
+            .into_iter()
+            .partition(|saved| saved.live_at.is_some_and(|at| at <= since));
+        let package = earlier.last().map(|saved| saved.package);
+        let listed =
+            later.iter().filter(|saved| Some(saved.package) != package).map(|saved| saved.created_at);
+
+        // A release that the state has seen fail, if only by the rebuild, may have changed the tables too.
+        let known = self.apps.statuses.get(&app)?.releases.values();
+        let known =
+            known.filter(|release| release.created_at > since && Some(release.template.package) != package);
+        listed.chain(known.map(|release| release.created_at)).min().map(second_before)
+    }
+
     /// The template that has the code and the variables of a kept release; `None` if the live one has them. As in a rollback, the
     /// application keeps its size, shares and databases.
     pub fn template_for_return(&self, app: ResourceId, number: u64) -> Option<Template> {

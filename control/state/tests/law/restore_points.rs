@@ -145,3 +145,25 @@ fn data_of_a_release_that_the_state_lacks_is_not_chosen() {
     rebuild(&mut world, saved);
     assert_eq!(recovered(&world), (first_at, Some(1)));
 }
+
+#[test]
+fn the_latest_rows_are_a_choice_and_end_before_the_next_package() {
+    let (mut world, first_at) = saved_shop();
+    let saved = world.state.clone();
+    push(&mut world);
+    let id = resources::id(&mut world, Kind::App, "shop");
+    let pushed_at = world.state.app(id).expect("it exists").status.releases[&2].created_at;
+    ship_log(&mut world, first_at);
+
+    rebuild(&mut world, saved);
+    assert_eq!(recovered(&world), (first_at, Some(1)));
+
+    let latest = RecoveryChoice { latest_databases: Some(true), ..RecoveryChoice::default() };
+    let rows = chosen(&world, "database shop", &latest);
+    assert!(rows.at < pushed_at && pushed_at.since_ms(rows.at) <= 1000, "{rows:?}");
+    assert_eq!((rows.files_at, rows.releases[&id]), (Some(first_at), Some(1)));
+    assert_eq!(chosen(&world, "volume files", &latest).at, first_at);
+
+    world.state.expect_choice(&latest);
+    assert_eq!(chosen(&world, "database shop", &RecoveryChoice::default()), rows);
+}

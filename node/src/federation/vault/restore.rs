@@ -117,7 +117,7 @@ impl Run {
         let stored: BTreeMap<ResourceId, StoredBackup> =
             stored.iter().map(|stored| (stored.record.object, *stored)).collect();
         let state = self.state();
-        let choice = RecoveryChoice { to, from: None };
+        let choice = RecoveryChoice { to, ..RecoveryChoice::default() };
 
         // Restore databases first, so that they can replay their logs while the volumes are fetched.
         let mut lost: Vec<&Resource> = state.each::<Database>().map(|(resource, _)| resource).collect();

@@ -12,6 +12,10 @@ pub struct RecoveryStart {
     pub to: Option<Time>,
     /// A backup target. Default: the one that the city was rebuilt from, and the others for what it lacks.
     pub from: Option<String>,
+    /// If false, an application's databases return to the instant of its files, and lose their later rows. If true, they get those
+    /// rows, which may lack their files, up to the application's next package. Default: the choice at the rebuild, or else false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub latest_databases: Option<bool>,
 }
 
 /// Both fields are absent if no recovery is about to start or running.

@@ -30,7 +30,9 @@ pub(crate) async fn start_recovery(mut call: Call, Body(body): Body<v1::Recovery
             .remedy("Add the one that has its backups: scpctl backup target add NAME URL"));
     }
 
-    let operation = start(&mut call, RecoveryChoice { to: body.to.map(|time| time.0), from }).await?;
+    let choice =
+        RecoveryChoice { to: body.to.map(|time| time.0), from, latest_databases: body.latest_databases };
+    let operation = start(&mut call, choice).await?;
     call.answer(StatusCode::ACCEPTED, &operation)
 }
 
@@ -83,11 +85,9 @@ async fn start(call: &mut Call, choice: RecoveryChoice) -> Result<v1::Operation,
         && choice != RecoveryChoice::default()
         && choice != workflow::open::<RecoveryChoice>(call.cluster(), None, &work.parameters)?
     {
-        return Err(Problem::new(Code::WrongState, "a recovery with another time or target is running")
-            .remedy(format!(
-                "Cancel it first; what it has restored stays: scpctl operation cancel {}",
-                running.id
-            )));
+        return Err(Problem::new(Code::WrongState, texts::recovery_with_other_choices_running()).remedy(
+            format!("Cancel it first; what it has restored stays: scpctl operation cancel {}", running.id),
+        ));
     }
 
     Ok(view::operation(call, running))

@@ -22,6 +22,7 @@ use crate::{
         backup::{self, address::TargetLogin},
         city::encryption::{self, WithCode},
         node::storage::first::FirstDisks,
+        restore::city::Databases,
         status,
     },
     contexts::Context,
@@ -56,6 +57,9 @@ pub struct Args {
     /// Restore the last backups up to this time, such as "yesterday 14:00" [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = moment, requires = "from_backup")]
     to: Option<v1::Time>,
+    /// The state of applications' databases [default: consistent]
+    #[arg(long, value_name = "STATE", requires = "from_backup")]
+    databases: Option<Databases>,
     /// After a break-in: ignore all that S3 or the partner city received after this time, even if it is backdated
     #[arg(long, value_name = "TIME", value_parser = moment, requires = "from_backup")]
     as_of: Option<v1::Time>,
@@ -88,6 +92,11 @@ pub struct Args {
 
 impl Args {
     fn refuse_target_options(&self) -> Result<()> {
+        if self.databases.is_some() {
+            return Err(CliError::usage("--databases needs --from-backup with a backup target")
+                .remedy("leave it out"));
+        }
+
         let has_choice = self.to.or(self.as_of).is_some() || self.line.is_some();
         if !has_choice && !self.rehearsal && self.login == TargetLogin::default() {
             return Ok(());

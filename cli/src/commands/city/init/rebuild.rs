@@ -19,7 +19,7 @@ use scp_model::{CityId, backup::vault::protocol::repository::EXPORT_HEADER};
 use scp_workflow::Host;
 use tokio::{io::AsyncReadExt, time::sleep};
 
-use super::{Args, remember, show};
+use super::{Args, Databases, remember, show};
 use crate::{
     app::App,
     commands::{city::encryption, restore},
@@ -95,6 +95,7 @@ pub(super) async fn run(source: Source, args: &Args, app: &App) -> Result<()> {
         recovery_code: encryption::read_code(args.recovery_code_file.as_deref(), app)?.reveal(),
         to: args.to,
         as_of: args.as_of,
+        latest_databases: args.databases.map(Databases::is_latest),
         is_rehearsal: args.rehearsal,
         is_original_lost: args.original_is_lost,
         line: args.line,
@@ -208,6 +209,16 @@ fn explain(rebuilt: &LocalRebuilt, args: &Args, app: &App) {
     for warning in warnings {
         app.out.note(&format!("warning: {warning}"));
     }
+
+    app.out.talk(match args.databases {
+        Some(Databases::Latest) => {
+            "Applications' databases get their last saved rows. Those from after the backup of the files lack their files."
+        }
+        Some(Databases::Consistent) | None => {
+            "Applications' databases return to the instant of their files, without later rows. The recovery's report \
+             has the command for a copy with those rows. With --databases latest a rebuild keeps them, but they lack their files."
+        }
+    });
 
     if args.rehearsal {
         app.out.talk(

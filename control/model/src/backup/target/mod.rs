@@ -206,6 +206,9 @@ pub struct CityLineage {
     /// When an administrator last declared all other cities dead.
     #[serde(default, with = "Since::<5>")]
     pub taken_over_at: Timestamp,
+    /// The rebuild's choice for [`RecoveryChoice::latest_databases`].
+    #[serde(default, with = "Since::<5>")]
+    pub prefers_latest_databases: bool,
 }
 
 /// The backups that another city has made in a target of this city.
@@ -223,6 +226,9 @@ pub struct RecoveryChoice {
     pub to: Option<Timestamp>,
     /// Target to recover from; `None` for any target.
     pub from: Option<Name>,
+    /// Whether an application's databases get their changes from after its files. Defaults to the choice at the rebuild.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latest_databases: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use scp_model::{
-    EventKind, Kind, ResourceKey, Subject, Timestamp, backup::target::RepositoryTask, database::Database,
+    EventKind, Kind, ResourceKey, Subject, Timestamp,
+    backup::target::{RecoveryChoice, RepositoryTask},
+    database::Database,
     volume::Contents,
 };
 
@@ -23,6 +25,12 @@ impl State {
     pub fn expect_rehearsal(&mut self) {
         Arc::make_mut(&mut self.backups.lineage).is_rehearsal = true;
         each(&mut self.backups.targets, |target| target.settings.is_paused = true);
+    }
+
+    /// Records the rebuild's choice for the recovery, which may start by itself.
+    pub fn expect_choice(&mut self, choice: &RecoveryChoice) {
+        Arc::make_mut(&mut self.backups.lineage).prefers_latest_databases =
+            choice.latest_databases == Some(true);
     }
 
     /// Call after [`Self::expect_recovery`]. Snapshots that reached a target after `until` are never added to

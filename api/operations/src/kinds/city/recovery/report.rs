@@ -22,7 +22,7 @@ use scp_state::{State, backup_targets::ChosenBackup};
 use tokio::time::{Instant, sleep};
 
 use super::show_wait;
-use crate::{POLL_INTERVAL, codes, restore::data::renew};
+use crate::{POLL_INTERVAL, codes, restore::data::renew, texts};
 
 /// Stop waiting for the restored services when none has come up for this long.
 const SILENT_MAX: Duration = Duration::from_secs(600);
@@ -76,7 +76,8 @@ pub(super) fn restored(run: &Run, subject: Subject, backup: &ChosenBackup) {
     let target = &backup.repository.target;
     let title = title(state, subject);
 
-    let files = backup.app.map(|app| format!(", the instant of the files of {}", state.title(app)));
+    let follows = if backup.files_at.is_none() { backup.app } else { None };
+    let files = follows.map(|app| format!(", the instant of the files of {}", state.title(app)));
     let snapshot = backup.entry.snapshot.to_string();
     let mut note = format!(
         "Restored {title} from {target} as of {}{} (snapshot {snapshot:.8}).",
@@ -97,6 +98,10 @@ pub(super) fn restored(run: &Run, subject: Subject, backup: &ChosenBackup) {
     let has_room = run.live.borrow().report.notes.len() < NOTES_MAX;
     if has_room || backup.later.is_some() {
         run.say(note);
+    }
+
+    if let Some(at) = backup.files_at {
+        run.say(texts::warning_later_rows_lack_files(&title, &Time(at)).into());
     }
 
     if let Some(at) = backup.vanished {

@@ -57,6 +57,8 @@ scp_model::catalogue! {
     warning_not_restored_has_no(detail) = "warning: {detail} is not restored: it has no complete backup by that time";
 
     data_restored_but_was_not(title, why) = "the data is restored, but {title} was not seen to work: {why}";
+    data_restored_but_services_fail(count) = "the data is restored; services that are down or degraded: {count}";
+    restored_services_that_work(working, total) = "Restored services that work: {working} of {total}.";
     restored_objects_stay_see_what() = "The restored objects stay. See what does not work";
     first_release_has_failed() = "its first release has failed";
     has_not_passed_health_check() = "it has not passed its health check";

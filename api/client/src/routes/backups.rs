@@ -62,7 +62,7 @@ routes! {
     reveal_backup_password(name: &str = "the target's name"): post "/v1/backup-targets/{name}/password"
         => 200: BackupPassword, fn backup_password();
 
-    /// Restore all lost objects in place, and check that their services answer. Returns the running recovery, if there is one.
+    /// Restore all lost objects in place, and check that their services work. Returns the running recovery, if there is one.
     start_recovery(): post "/v1/recovery", body: RecoveryStart => 202: Operation, fn start_recovery(&body);
 
     /// Report that the answering server has added its disks. In a rebuilt city, the last server that is needed starts the recovery.

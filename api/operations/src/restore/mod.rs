@@ -22,6 +22,7 @@ mod load;
 mod moment;
 mod proof;
 mod select;
+pub(crate) mod verdict;
 mod verify;
 pub mod volume;
 

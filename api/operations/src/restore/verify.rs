@@ -20,7 +20,7 @@ use scp_model::{
 use scp_state::apps::AppRecord;
 use tokio::time::{Instant, sleep};
 
-use super::{Purpose, Request, data, note, waiting};
+use super::{Purpose, Request, data, note, verdict, waiting};
 use crate::{POLL_INTERVAL, texts};
 
 /// Time allowed for a service to work. It covers the build of a runtime, and the file system check of a
@@ -53,7 +53,7 @@ pub(super) async fn all(
     subjects.dedup();
     data::renew(run).await?;
 
-    for subject in subjects {
+    for &subject in &subjects {
         match subject {
             Subject::Resource(ResourceKey { kind: Kind::Database, .. }) => {
                 await_service(run, request, subject, data_bytes / RESYNC_BYTES_PER_S).await?
@@ -77,7 +77,16 @@ pub(super) async fn all(
     }
 
     waiting(run, None);
-    Ok(())
+    // No router serves a test restore, so it has no verdict.
+    if request.purpose == Purpose::Proof {
+        return Ok(());
+    }
+
+    let faults = verdict::conclude(run, &subjects).await?;
+    let Some(fault) = faults.first() else { return Ok(()) };
+    Err(Problem::new(Code::Failed, texts::data_restored_but_services_fail(&faults.len()))
+        .reason(fault.clone())
+        .remedy(texts::restored_objects_stay_see_what().colon(&"scpctl status")))
 }
 
 async fn await_service(

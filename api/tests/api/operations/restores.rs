@@ -90,6 +90,8 @@ async fn a_copy_of_an_application_has_its_own_data_and_no_host_name_or_running_j
     let request = json!({ "kind": "app", "name": "shop", "as": "old" });
     let done = restore(&city, "member", request.clone()).await;
     assert_eq!(done["report"]["result"]["name"], "old", "{done}");
+    let last_note = done["report"]["notes"].as_array().and_then(|notes| notes.last()).expect("it has notes");
+    assert!(last_note.to_string().contains("Restored services that work"), "{done}");
 
     let state = city.cluster.snapshot();
     let id = |kind, name: &str| state.find_resource(kind, Some(DEFAULT), name).expect("it was restored").id;

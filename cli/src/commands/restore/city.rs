@@ -56,9 +56,7 @@ pub(super) async fn run(args: &Args, app: &App) -> Result<()> {
     if awaits_takeover(app.client().await?).await {
         app.out.talk(NO_BACKUPS);
     }
-    app.out.data(&ended, |ended| {
-        format!("The recovery of {} is complete, and the restored services answer.\n", ended.name)
-    })
+    app.out.data(&ended, |ended| format!("The recovery of {} is complete.\n", ended.name))
 }
 
 pub(crate) async fn awaits_takeover(client: &Client) -> bool {

@@ -31,7 +31,7 @@ pub enum Command {
     Files(files::Files),
     /// All lost and deleted objects of a project; with --as, a copy of the project
     Project(Restore),
-    /// All lost objects of the city; joins a running recovery, and succeeds when the services answer
+    /// All lost objects of the city; joins a running recovery, and ends with the verdict on the services
     City(city::Args),
 }
 

@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use scp_api_core::{
-    probes::{Prober, Service, plan},
-    run::Run,
-};
+use scp_api_core::{probes::Prober, run::Run};
 use scp_backend::probe::Recency;
 use scp_client::{
     problem::Code,
@@ -22,7 +19,11 @@ use scp_state::{State, backup_targets::ChosenBackup};
 use tokio::time::{Instant, sleep};
 
 use super::show_wait;
-use crate::{POLL_INTERVAL, codes, restore::data::renew, texts};
+use crate::{
+    POLL_INTERVAL, codes,
+    restore::{data::renew, verdict},
+    texts,
+};
 
 /// Stop waiting for the restored services when none has come up for this long.
 const SILENT_MAX: Duration = Duration::from_secs(600);
@@ -112,7 +113,7 @@ pub(super) fn restored(run: &Run, subject: Subject, backup: &ChosenBackup) {
     }
 }
 
-/// Fails if an object is still lost, or a restored service does not answer.
+/// Fails if an object is still lost, or a restored service is down or degraded.
 pub(super) async fn conclude(
     run: &mut Run,
     choice: &RecoveryChoice,
@@ -140,19 +141,23 @@ pub(super) async fn conclude(
     let mut services = state.recovered_services();
     services.retain(|service| lost == 0 || !state.lacks_data(*service));
 
-    let silent = await_services(run, services).await?;
+    let mut faults = await_services(run, services.clone()).await?;
     note_the_rest(run);
-    if lost == 0 && silent.is_empty() {
+    if faults.is_empty() {
+        faults.extend(verdict::conclude(run, &services).await?.into_iter().map(String::from));
+    }
+
+    if lost == 0 && faults.is_empty() {
         return Ok(());
     }
 
     let detail = format!(
-        "the recovery is incomplete; lost objects: {lost}, services that do not answer: {}",
-        silent.len()
+        "the recovery is incomplete; lost objects: {lost}, services that do not work: {}",
+        faults.len()
     );
 
     let mut reason = String::new();
-    for line in lines.iter().chain(&silent) {
+    for line in lines.iter().chain(&faults) {
         if reason.len() + line.len() < REASON_BYTES_MAX {
             reason = reason + line + "\n";
         }
@@ -185,8 +190,13 @@ fn note_the_rest(run: &Run) {
     {
         let report: OperationReport =
             codes::open(run.call.cluster(), None, &earlier.report).unwrap_or_default();
+        // The earlier verdict is outdated.
+        let verdict = texts::restored_services_that_work(&0, &0);
+        let heading = verdict.as_str().split(':').next().unwrap_or_default();
         for note in report.notes {
-            run.say(note);
+            if !note.starts_with(heading) {
+                run.say(note);
+            }
         }
         return;
     }
@@ -220,16 +230,6 @@ fn note_the_rest(run: &Run) {
     }
 }
 
-/// Plans the subject's probes. Returns `None` if it is not meant to be running.
-fn service(state: &State, subject: Subject, now: Timestamp) -> Option<(Subject, Service)> {
-    let service = match subject {
-        Subject::Vm(id) => plan::vm(state, state.compute.vms.get(&id)?, now),
-        Subject::Resource(key) => plan::resource(state, key, now),
-        _ => None,
-    };
-    Some((subject, service?))
-}
-
 /// Waits for the restored services to answer probes, and returns a line of text for each one that has not.
 async fn await_services(run: &mut Run, mut awaited: Vec<Subject>) -> Result<Vec<String>, Problem> {
     let mut answered_at = Instant::now();
@@ -237,8 +237,10 @@ async fn await_services(run: &mut Run, mut awaited: Vec<Subject>) -> Result<Vec<
         renew(run).await?;
         let state = &run.call.state;
         let cluster = run.call.cluster();
-        let (subjects, services): (Vec<_>, Vec<_>) =
-            awaited.drain(..).filter_map(|subject| service(state, subject, cluster.now())).unzip();
+        let (subjects, services): (Vec<_>, Vec<_>) = awaited
+            .drain(..)
+            .filter_map(|subject| Some((subject, verdict::service(state, subject, cluster.now())?)))
+            .unzip();
         let checked = Prober::new(cluster, state, Recency::Now).check(services).await;
 
         let mut silent = Vec::new();

@@ -215,6 +215,14 @@ fn a_backup_target_restores_services_files_and_a_lost_city_and_stock_tools_read_
 
 /// Runs only with the slow tests.
 #[test]
+fn a_restore_point_has_the_files_and_rows_of_one_instant_and_one_release() {
+    if is_slow() {
+        play(&Options { count: 2, libvirt: true }, &["restore-points"]);
+    }
+}
+
+/// Runs only with the slow tests.
+#[test]
 fn an_application_returns_to_a_backup_in_place_and_to_its_newer_state() {
     if is_slow() {
         play(&Options { count: 1, libvirt: true }, &["in-place"]);

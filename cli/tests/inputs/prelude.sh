@@ -96,6 +96,7 @@ within() {
 . "$HERE/office.sh"
 . "$HERE/verdict.sh"
 . "$HERE/moves.sh"
+. "$HERE/../../../tools/acceptance/src/demo/disaster/permits.sh"
 . "$HERE/audit.sh"
 . "$HERE/screen.sh"
 . "$HERE/examples.sh"

@@ -63,6 +63,10 @@ function restore(): SetupForm {
         t("The copy writes no backups, but its services run. Keep it off the original's networks."),
       ),
       to: moment(t("Moment, in your time zone")),
+      latest_databases: checkboxField(
+        t("Restore the databases' latest rows"),
+        t("They may lack their files. Otherwise databases return to the last backup of their application's files."),
+      ),
       as_of: { ...moment(t("After a break-in: ignore what was stored after")), when: (it) => it.kind === "s3" },
       line: advanced({
         label: t("If several cities have used the target: the id of the one to restore"),
@@ -77,6 +81,7 @@ function restore(): SetupForm {
         line: it.line || null,
         to: fromLocalInput(it.to ?? "") || null,
         as_of: fromLocalInput(it.as_of ?? "") || null,
+        latest_databases: !!it.latest_databases,
         ...names(it),
       },
     }),

@@ -12,6 +12,16 @@ export const texts = {
   "Create a city": ["Criar uma cidade", "Crear una ciudad", "Δημιουργία πόλης"],
   "Join a city": ["Aderir a uma cidade", "Unirse a una ciudad", "Ένταξη σε πόλη"],
   "Restore a city": ["Restaurar uma cidade", "Restaurar una ciudad", "Επαναφορά πόλης"],
+  "Restore the databases' latest rows": [
+    "Restaurar as linhas mais recentes das bases de dados",
+    "Restaurar las filas más recientes de las bases de datos",
+    "Επαναφορά των πιο πρόσφατων γραμμών των βάσεων δεδομένων",
+  ],
+  "They may lack their files. Otherwise databases return to the last backup of their application's files.": [
+    "Podem não ter os seus ficheiros. Caso contrário, as bases de dados voltam à última cópia dos ficheiros da sua aplicação.",
+    "Pueden faltarles sus archivos. De lo contrario, las bases de datos vuelven a la última copia de los archivos de su aplicación.",
+    "Μπορεί να λείπουν τα αρχεία τους. Διαφορετικά οι βάσεις δεδομένων επιστρέφουν στο τελευταίο αντίγραφο των αρχείων της εφαρμογής τους.",
+  ],
   "Write the recovery code on paper, and store it away from the servers. A lost city cannot be restored without it.": [
     "Escreva o código de recuperação em papel e guarde-o longe dos servidores. Sem ele não é possível restaurar uma cidade perdida.",
     "Anote el código de recuperación en papel y guárdelo lejos de los servidores. Sin él no se puede restaurar una ciudad perdida.",

@@ -32,6 +32,8 @@ const GOALS: Goals = &[
     // (export, new treaty and vault) are counted in `disaster_partner_commands`.
     ("disaster_commands", Goal::AtMost(2.0)),
     ("disaster_lost_records", ZERO),
+    // Rows without their file, from fast writers on both engines.
+    ("disaster_torn_records", ZERO),
     ("disaster_changed_settings", ZERO),
     ("disaster_plaintext_hits", ZERO),
     // A positive control for the plaintext search: application packages are not encrypted on the servers, so

@@ -5,6 +5,7 @@ PATIENCE_S=600
 HERE=$(dirname "$0")
 . "$HERE/../prelude.sh"
 . ./options.env
+. "$HERE/permits.sh"
 . "$HERE/settings.sh"
 . "$HERE/targets.sh"
 . "$HERE/volume.sh"
@@ -16,8 +17,8 @@ SYSTEM_DISK_MIB=1792
 DATA_DISK=100G
 HOST=www.agueda.example
 
-before_disaster() { phases found create_services write_first_records add_target replace_code write_more_records forget_trial back_up check_trial note_city undelete attack; }
-after_disaster() { phases destroy let_days_pass rebuild compare_settings compare_records compare_large_volume back_up_again search_disks prove; }
+before_disaster() { phases found create_services create_permits write_first_records add_target replace_code write_more_records forget_trial back_up check_trial release note_city undelete attack; }
+after_disaster() { phases destroy let_days_pass rebuild compare_settings compare_records compare_permits compare_large_volume back_up_again search_disks prove; }
 
 phases() { local phase && for phase; do echo "--- $phase, after $SECONDS s" >&2 && $phase; done; }
 figure() { echo "$1 $2" | tee -a figures >&2; }
@@ -91,6 +92,14 @@ create_services() {
     grep -F "$(mark variable)" acknowledged
     env -C wordpress bash "$REPOSITORY/tools/acceptance/apps/wordpress.sh" set_up $HOST "$(cat site.address)" >&2
     site '/?tides' | grep water >>acknowledged
+}
+
+create_permits() {
+    local engine
+    permits_package 1
+    for engine in mysql postgres; do
+        scpctl app push permits --name permits-$engine --db $engine --share-size 256MiB --timeout $PATIENCE_S
+    done
 }
 
 # Volumes that were never used have no replicas.
@@ -175,6 +184,17 @@ note_city() {
     jq -e 'length >= 5 and all(.last_backup)' backups.before
     eventually is_redundant
     settings >settings.before
+}
+
+# No run follows these releases, so the rebuild uses their own restore points, which are made under load.
+release() { PERMITS_ROUTER=$(cat site.address) while_writing 'permits-mysql permits-postgres' push_permits; }
+push_permits() {
+    local app started_at
+    permits_package 2
+    for app in permits-mysql permits-postgres; do
+        started_at=$(date -u +%FT%T.%3NZ)
+        scpctl app push permits --name $app --timeout $PATIENCE_S && eventually is_saved_since "$started_at" $app || return
+    done
 }
 
 # The bucket is emptied, and the running city recovers its backups.
@@ -270,6 +290,20 @@ compare_records() {
     head lost >&2
     figure disaster_records "$(wc -l <acknowledged)"
     figure disaster_lost_records "$(wc -l <lost)"
+}
+
+# Each row has its file, and the last release runs on its own tables.
+compare_permits() {
+    local app rows torn all_torn=0 PERMITS_ROUTER
+    PERMITS_ROUTER=$(cat site.address)
+    for app in permits-mysql permits-postgres; do
+        permits $app >counts
+        read -r _ rows _ torn <counts
+        ((rows > 0))
+        all_torn=$((all_torn + torn))
+        permits $app -d add=1 | grep 'saved by release 2'
+    done
+    figure disaster_torn_records $all_torn
 }
 
 compare_large_volume() {

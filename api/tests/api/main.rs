@@ -11,6 +11,7 @@ mod audit;
 mod audit_changes;
 mod audit_details;
 mod audit_words;
+mod backup_reading;
 mod backup_targets;
 mod backups;
 mod bad_input;

@@ -200,12 +200,22 @@ impl State {
     }
 
     /// The node that works on a repository. The previous worker is kept for as long as possible, because it
-    /// has restic's cache.
+    /// has restic's cache. A node that can only read the target is the last choice.
     pub fn backup_worker(&self, key: &RepositoryKey, now: Timestamp) -> Option<NodeId> {
         let last = self.backups.repositories.get(key).and_then(|repository| repository.status.worker);
         let seed = key.project.map_or(0, |project| project.0.as_u64_pair().1.swap_bytes());
         let nodes = self.backup_nodes(key, now).into_iter();
-        nodes.min_by_key(|node| (Some(node.id) != last, node.draining, node.id.0 ^ seed)).map(|node| node.id)
+        let target = self.backups.targets.get(&key.target)?;
+        let best = nodes.min_by_key(|node| {
+            (target.is_read_only_for(node.id), Some(node.id) != last, node.draining, node.id.0 ^ seed)
+        });
+        best.map(|node| node.id)
+    }
+
+    /// The repository's worker, unless the target is read-only for it.
+    pub fn backup_writer(&self, key: &RepositoryKey, now: Timestamp) -> Option<NodeId> {
+        let target = self.backups.targets.get(&key.target)?;
+        self.backup_worker(key, now).filter(|node| !target.is_read_only_for(*node))
     }
 
     /// Why no backup is written to a target now.

@@ -8,6 +8,7 @@ scp_model::catalogue! {
     target_tls_certificate_not_trusted(detail) = "the target's TLS certificate is not trusted ({detail}). Check its name, its expiry and the target's CA";
     target_denied_access_check_account(detail) = "the target denied access ({detail}). Check the account's permissions and the path. An SFTP account that is confined to a directory sees that directory as /";
     target_full_add_space_or(detail) = "the target is full ({detail}). Add space or quota there, or shorten the retention";
+    target_refuses_writes_restores_work(detail) = "the target refuses writes ({detail}). Restores work, but no backup is made. Check its mount, the account's permissions and its quota";
     listed_in_etc_fstab_but(detail) = "{detail} is listed in /etc/fstab, but is not mounted. Mount it: mount --all";
     backups_not_at_target_location() = "the backups are not at the target's location. Check the path, and that its disk or share is mounted: findmnt";
     location_holds_other_backups_than() = "the location holds other backups than when the target was added. Check which disk or share is mounted: findmnt";

@@ -132,6 +132,20 @@ impl Connection {
         })
     }
 
+    /// Awaits a write to a target. If that fails although the target can be read, the error is [`Error::Full`] or
+    /// [`Error::ReadOnly`].
+    pub(super) async fn try_write<T: Send>(
+        &self,
+        target: &Target,
+        write: impl Future<Output = engine::Result<T>> + Send,
+    ) -> engine::Result<T> {
+        let refusal = match self.run(write).await {
+            Ok(written) => return Ok(written),
+            Err(refusal) => refusal,
+        };
+        Err(self.run(target.explain_refusal(refusal)).await?)
+    }
+
     fn supervise<'a, T: Send + 'a>(
         &'a self,
         work: BoxFuture<'a, engine::Result<T>>,

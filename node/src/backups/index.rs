@@ -173,7 +173,9 @@ impl Job {
             self.report(RepositoryReport::Adopted(batch.to_vec())).await?;
         }
 
-        if self.backups.state().deletion_hold(&self.key.target).is_none() {
+        let state = self.backups.state();
+        let may_write = state.backup_writer(&self.key, self.backups.now()).is_some();
+        if may_write && state.deletion_hold(&self.key.target).is_none() {
             connection.run(repository.forget(&incomplete)).await?;
         }
         Ok(skipped)

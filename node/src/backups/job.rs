@@ -93,6 +93,10 @@ impl Work {
     /// Whether the work is permitted. A running job is cancelled when this becomes false.
     pub(super) fn is_permitted(self, state: &State, key: &RepositoryKey, me: NodeId, now: Timestamp) -> bool {
         let Some(target) = state.backups.targets.get(&key.target) else { return false };
+        if self != Self::Index && target.is_read_only_for(me) {
+            return false;
+        }
+
         let is_open = match self {
             Self::Lock => {
                 let is_bucket = matches!(target.access.location, TargetLocation::S3 { .. });
@@ -244,12 +248,15 @@ impl Job {
     }
 
     /// Fails unless a recent probe found this target at its location. A full target passes, because it can
-    /// still be maintained.
+    /// still be maintained. A read-only one passes for a listing.
     pub(super) async fn confirm_target(&self, age_max: Duration) -> Result<()> {
-        match self.target.probe(age_max).boxed().await? {
-            Some(fault) if self.sends() || fault.kind != TargetFaultKind::Full => bail!(fault.why),
-            Some(_) | None => Ok(()),
-        }
+        let Some(fault) = self.target.probe(age_max).boxed().await? else { return Ok(()) };
+        let may_continue = match fault.kind {
+            TargetFaultKind::Full => !self.sends(),
+            TargetFaultKind::ReadOnly => self.work == Work::Index,
+            TargetFaultKind::NodeLocked | TargetFaultKind::Unreachable | TargetFaultKind::Hung => false,
+        };
+        if may_continue { Ok(()) } else { bail!(fault.why) }
     }
 
     /// Opens the restic repository that receives new backups.

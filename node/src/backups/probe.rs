@@ -186,9 +186,10 @@ impl TargetHandle {
             Err(error) => {
                 let last_pause = if pause.is_some() && self.is_awaited() { None } else { pause };
                 let pause = RETRY_BACKOFF.after(last_pause);
-                let (kind, valid_for) = classify(error, started.elapsed(), pause);
+                let level = self.backups.state().level;
+                let (kind, valid_for) = classify(error, started.elapsed(), pause, level);
                 let why = explained_with(error, recorded);
-                let keeps_codes = self.backups.state().level >= Level::FIFTH;
+                let keeps_codes = level >= Level::FIFTH;
                 let codes = if keeps_codes { why.codes().within(CODES_BYTES_MAX) } else { Codes::default() };
                 (Some(TargetFault { kind, why: why.into(), codes }), valid_for)
             }
@@ -221,11 +222,14 @@ impl TargetHandle {
         }
 
         let lock_s = self.backups.lock_s(&self.record()?.access.location, settings.retention);
-        if let Remote::Partner(storage) = &connection.remote {
-            storage.set_lock_period(lock_s).await?;
-        }
+        let write = async {
+            if let Remote::Partner(storage) = &connection.remote {
+                storage.set_lock_period(lock_s).await.map_err(Error::from)?;
+            }
+            target.probe().await
+        };
 
-        let probe = match connection.run(target.probe()).await {
+        let probe = match connection.try_write(&target, write.boxed()).await {
             Err(Error::Missing) if matches!(connection.remote, Remote::Partner(_)) => bail!(
                 "the backups were deleted at the partner. Recover them within the lock period: scpctl backup target run {} --undelete",
                 self.name
@@ -237,13 +241,19 @@ impl TargetHandle {
 }
 
 /// The kind of a fault, and the pause before the next probe.
-fn classify(error: &anyhow::Error, duration: Duration, pause: Duration) -> (TargetFaultKind, Duration) {
+fn classify(
+    error: &anyhow::Error,
+    duration: Duration,
+    pause: Duration,
+    level: Level,
+) -> (TargetFaultKind, Duration) {
     if error.downcast_ref::<Unreadable>() == Some(&Unreadable::Locked) {
         return (TargetFaultKind::NodeLocked, RETRY_BACKOFF.first);
     }
 
     match error.downcast_ref::<Error>() {
         Some(Error::Full(_)) => (TargetFaultKind::Full, pause),
+        Some(Error::ReadOnly(_)) if level >= Level::FIFTH => (TargetFaultKind::ReadOnly, pause),
         Some(Error::Unreachable(_)) if duration >= HUNG_AFTER => (TargetFaultKind::Hung, pause),
         // Do not retry a refused login early, because a NAS may lock the account after a few failures.
         Some(Error::LoginRefused(_)) => (TargetFaultKind::Unreachable, INTERVAL),

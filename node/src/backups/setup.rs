@@ -197,7 +197,7 @@ async fn prepare(backups: &Backups, connection: &Connection, lock_s: u64) -> Res
         && let Some(target) = discover(connection).await?
         && let Some(rotation) = known_rotation(backups, &target)
     {
-        let probed = connection.run(target.probe()).await;
+        let probed = connection.try_write(&target, target.probe().boxed()).await;
         return match probed {
             // Accept a target that is out of space. Changing a target runs this test, so its retention could
             // otherwise never be shortened.

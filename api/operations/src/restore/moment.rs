@@ -66,9 +66,8 @@ impl Request {
         let now = call.cluster().now();
         let (_, later) = self.nearest(state, to);
         let can_send = state.level >= Level::FIFTH
-            && state.may_write_to(&key.target)
             && state.sending_hold(&key, now).is_none()
-            && state.backup_worker(&key, now).is_some();
+            && state.backup_writer(&key, now).is_some();
         later.is_none() && can_send && self.is_in_archive(call, to)
     }
 

@@ -151,7 +151,7 @@ impl TargetView<'_> {
 
             if state.has_pending_deletions(key, self.now) {
                 let advances = state.deletion_hold(self.name).is_none()
-                    && state.backup_worker(key, self.now).is_some()
+                    && state.backup_writer(key, self.now).is_some()
                     && repository.status.locked_until.is_none()
                     && repository.status.failures.is_empty();
                 deleting += u64::from(advances);
@@ -232,7 +232,7 @@ impl TargetView<'_> {
         // as one pending item.
         let requested = count(|standing| standing.is_requested);
         keys.retain(|key| requested == 0 && self.state.awaits_maintenance(key, self.now));
-        let unreached = keys.iter().filter(|key| self.state.backup_worker(key, self.now).is_none()).count();
+        let unreached = keys.iter().filter(|key| self.state.backup_writer(key, self.now).is_none()).count();
         v1::BackupTargetRun {
             items: self.items.len() as u64,
             pending: count(|standing| standing.is_pending).max(keys.len() as u64),
@@ -312,12 +312,18 @@ impl TargetView<'_> {
     fn warn_of_reach(&self, remedy: &Text, out: &mut Warnings) {
         let Self { state, name, target, now, .. } = *self;
         let is_reached = state.nodes_up().any(|node| target.is_reached_by(node.id));
+        let is_written =
+            state.nodes_up().any(|node| target.is_reached_by(node.id) && !target.is_read_only_for(node.id));
         let reports = state.nodes_up().filter_map(|node| target.reach.get(&node.id));
         let worst = reports
             .filter_map(|report| Some((report.fault.as_ref()?, report.since)))
+            .filter(|(fault, _)| !is_written || fault.kind != TargetFaultKind::ReadOnly)
             .max_by_key(|(fault, _)| fault.kind);
         let (code, message) = match worst.map(|(fault, _)| (fault.kind, &fault.why)) {
             Some((TargetFaultKind::Full, why)) => ("backup_target_full", message::target_full(name, why)),
+            Some((TargetFaultKind::ReadOnly, why)) => {
+                ("backup_target_read_only", message::target_read_only(name, why))
+            }
             Some((TargetFaultKind::Hung, why)) => ("backup_target_hung", message::target_hung(name, why)),
             _ if is_reached => return,
             Some((_, why)) => ("backup_target_unreachable", message::target_unreachable(name, why)),

@@ -307,7 +307,7 @@ fn left_outside(
             let is_writable = state.may_write_to(&key.target);
             let until = "until a server that can write to the target has removed it; the project's key stays until then";
             Some(RemainingData {
-                in_progress: is_writable && state.backup_worker(key, state.time).is_some(),
+                in_progress: is_writable && state.backup_writer(key, state.time).is_some(),
                 ..remaining(kind, &copy.name, place(copy), until)
             })
         }

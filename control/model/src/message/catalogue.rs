@@ -194,6 +194,7 @@ crate::catalogue! {
     target_without_server(target) = "no server that is up reaches the backup target {target}";
     target_hung(target, error) = "the backup target {target} does not respond: {error}";
     target_full(target, error) = "the backup target {target} is full: {error}";
+    target_read_only(target, error) = "the backup target {target} is read-only: {error}";
     target_on_own_disk(target, device) =
         "the backup target {target} is on a server's own disk ({device}), and is no protection against the loss of that server";
     backup_failed(items, target, error) = "the backup of {items} to {target} failed: {error}";

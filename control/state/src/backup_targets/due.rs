@@ -227,7 +227,7 @@ impl State {
 
         let target = self.backups.targets.get(&key.target)?;
         let repository = self.backups.repositories.get(key);
-        let has_worker = self.backup_worker(key, now).is_some();
+        let has_worker = self.backup_writer(key, now).is_some();
         Some(Plan { state: self, target, repository, has_worker, now })
     }
 

@@ -5,6 +5,7 @@ use std::io;
 use crate::{texts, vault::VaultError};
 
 const DETAIL_CHARS_MAX: usize = 400;
+const LOCK_RETRIES: usize = 2;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -25,6 +26,8 @@ pub enum Error {
     Denied(String),
     #[error("{}", texts::target_full_add_space_or(.0))]
     Full(String),
+    #[error("{}", texts::target_refuses_writes_restores_work(.0))]
+    ReadOnly(String),
     #[error("{}", texts::listed_in_etc_fstab_but(.0))]
     NotMounted(String),
     #[error("{}", texts::backups_not_at_target_location())]
@@ -204,6 +207,12 @@ pub(super) fn lost_pack(messages: &str) -> Option<String> {
         let (pack, _) = rest.split_once('>')?;
         Some(format!("pack {pack} does not exist"))
     })
+}
+
+/// The last of several failures to write a lock file. restic would retry for a minute or more.
+pub(super) fn refused_lock(messages: &str) -> Option<String> {
+    let mut failures = messages.lines().filter(|line| line.starts_with("Save(<lock/"));
+    failures.nth(LOCK_RETRIES).map(str::to_owned)
 }
 
 /// The first line of a program's message, fit for a terminal. With `--json`, restic 0.18 prints its errors as JSON too.

@@ -86,12 +86,20 @@ impl Process {
 
     /// Completes when restic reports a missing pack, which restic 0.14 would retry for minutes.
     pub(super) fn misses_pack(&self) -> impl Future<Output = String> + Send + use<> {
+        self.reports(lost_pack)
+    }
+
+    /// Completes when `find` returns something from restic's messages.
+    pub(super) fn reports(
+        &self,
+        find: fn(&str) -> Option<String>,
+    ) -> impl Future<Output = String> + Send + use<> {
         let messages = self.messages.clone();
         async move {
             loop {
                 tokio::time::sleep(MESSAGES_INTERVAL).await;
-                let lost = lost_pack(&String::from_utf8_lossy(&lock(&messages)));
-                if let Some(why) = lost {
+                let found = find(&String::from_utf8_lossy(&lock(&messages)));
+                if let Some(why) = found {
                     return why;
                 }
             }

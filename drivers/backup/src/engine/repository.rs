@@ -9,7 +9,7 @@ use tokio::process::Command;
 use super::{
     Access, Error, Result, Target, Workspace,
     access::Backend,
-    error::{detail, lost_pack},
+    error::{detail, lost_pack, refused_lock},
     folder,
     process::{Exit, Process, QUICK_TIMEOUT},
 };
@@ -146,7 +146,11 @@ impl Repository {
         let mut process = Process::start(self.command(priority, &[], arguments), &self.target.access)?;
         match effort {
             Effort::Quick => {
-                let exit = scp_host::patience::timeout(QUICK_TIMEOUT, process.finish()).await;
+                let cannot_lock = process.reports(refused_lock);
+                let exit = tokio::select! {
+                    line = cannot_lock => return Err(Error::from_messages(&line)),
+                    exit = scp_host::patience::timeout(QUICK_TIMEOUT, process.finish()) => exit,
+                };
                 exit.map_err(|_| process.give_up())?
             }
             Effort::Metadata | Effort::Bulk => process.finish().await,

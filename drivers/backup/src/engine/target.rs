@@ -138,6 +138,29 @@ impl Target {
             confirmed => confirmed?,
         }
 
+        self.measure_space().await
+    }
+
+    /// Finds out why a write failed with `refusal`: the target is full or read-only. Fails if it cannot be read either.
+    /// Writes nothing.
+    pub async fn explain_refusal(&self, refusal: Error) -> Result<Error> {
+        if !matches!(refusal, Error::Full(_) | Error::Denied(_) | Error::Failed(_)) {
+            return Err(refusal);
+        }
+        self.confirm(Intent::Read).await?;
+
+        // SFTP has one error code for a full disk and for most other failures, so the free space decides.
+        Ok(match refusal {
+            Error::Denied(why) | Error::Failed(why) => match self.measure_space().await {
+                Err(full @ Error::Full(_)) => full,
+                Ok(_) | Err(_) => Error::ReadOnly(why),
+            },
+            full => full,
+        })
+    }
+
+    /// Fails if the target has too little space.
+    async fn measure_space(&self) -> Result<Probe> {
         let probe = match &*self.access.backend {
             Backend::Folder(path) => {
                 let info = folder::inspect_folder(path).await?;

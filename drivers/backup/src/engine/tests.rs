@@ -201,6 +201,12 @@ async fn a_target_belongs_to_one_city_and_is_not_created_again_when_it_is_unmoun
     assert_eq!(Target::new(access, Digest::default()).probe().await, Err(Error::Replaced));
     assert_eq!(target.probe().await.unwrap().folder.unwrap().medium, Medium::OwnDisk);
 
+    // An SFTP server reports most refusals without a cause.
+    let refusal = Error::Failed("SSH_FX_FAILURE".into());
+    assert_eq!(target.explain_refusal(refusal.clone()).await, Ok(Error::ReadOnly("SSH_FX_FAILURE".into())));
+    let other = Target::new(target.access.clone(), Digest::default());
+    assert_eq!(other.explain_refusal(refusal).await, Err(Error::Replaced));
+
     let directory = Some(scp_model::backup::target::KeyDirectory { since: TIME, rotation: 2 });
     let blob = SealedBlob {
         label: "code".into(),

@@ -144,12 +144,20 @@ impl BackupTarget {
         self.settings.scheduled_turn(now).max(self.requested_at)
     }
 
-    /// Whether the node reaches the target. A full target counts: it can still be read and pruned.
+    /// Whether the node reaches the target. A full or read-only target counts, because it can be restored from.
     pub fn is_reached_by(&self, node: NodeId) -> bool {
         let is_usable = |reach: &TargetReach| {
-            reach.fault.as_ref().is_none_or(|fault| fault.kind == TargetFaultKind::Full)
+            reach
+                .fault
+                .as_ref()
+                .is_none_or(|fault| matches!(fault.kind, TargetFaultKind::Full | TargetFaultKind::ReadOnly))
         };
         self.reach.get(&node).is_some_and(is_usable)
+    }
+
+    pub fn is_read_only_for(&self, node: NodeId) -> bool {
+        let fault = self.reach.get(&node).and_then(|reach| reach.fault.as_ref());
+        fault.is_some_and(|fault| fault.kind == TargetFaultKind::ReadOnly)
     }
 }
 
@@ -178,6 +186,8 @@ pub enum TargetFaultKind {
     Unreachable,
     Hung,
     Full,
+    /// The node can read the target, but its writes are refused.
+    ReadOnly,
 }
 
 /// The history of a city that was rebuilt from backups: its predecessor cities, and the progress of its recovery.

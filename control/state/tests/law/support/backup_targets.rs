@@ -55,7 +55,7 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
         },
         "reach" => {
             let fault = line.subjects.first().map(|why| TargetFault {
-                kind: TargetFaultKind::Full,
+                kind: if *why == "read-only" { TargetFaultKind::ReadOnly } else { TargetFaultKind::Full },
                 why: (*why).into(),
                 codes: Default::default(),
             });

@@ -1,0 +1,52 @@
+//! Tests of what the city reads from a backup target, and of what it says about that.
+
+use scp_model::{
+    Actor, Command, NodeId,
+    backup::target::{ReportTarget, RepositoryKey, TargetFault, TargetFaultKind, TargetReport},
+};
+use serde_json::json;
+
+use crate::{
+    city::{DEFAULT, FakeCity, name},
+    redundancy::warning,
+};
+
+const NAS: &str = "/v1/backup-targets/nas";
+
+async fn city_with_target() -> FakeCity {
+    let city = FakeCity::new().await;
+    crate::disks::allow_exports(&city);
+    city.put("admin", NAS, json!({ "address": { "url": "/mnt/usb" } })).await.ok();
+    city
+}
+
+fn report_reach(city: &FakeCity, node: NodeId, kind: Option<TargetFaultKind>) {
+    let fault = kind.map(|kind| TargetFault { kind, why: "refused".into(), codes: Default::default() });
+    let report = TargetReport::Reach(fault);
+    let report = ReportTarget { node, target: name("nas"), identity: "/mnt/usb".into(), report };
+    let command = Command::ReportTarget(Box::new(report));
+    city.cluster.apply_as(Actor::Node(node), command).result.expect("a report");
+}
+
+#[tokio::test]
+async fn a_read_only_target_is_read_and_a_server_that_can_write_takes_over() {
+    let city = city_with_target().await;
+    let first = city.cluster.node;
+    let key = RepositoryKey { target: name("nas"), project: Some(DEFAULT) };
+
+    report_reach(&city, first, Some(TargetFaultKind::ReadOnly));
+    let state = city.cluster.snapshot();
+    assert_eq!(state.backup_worker(&key, state.time), Some(first));
+    assert_eq!(state.backup_writer(&key, state.time), None);
+    let message = warning(&city, "backup_target_read_only:nas").await["message"].to_string();
+    assert!(message.contains("is read-only: refused"), "{message}");
+
+    let second = city.add_node("second");
+    for (reader, writer) in [(first, second), (second, first)] {
+        report_reach(&city, reader, Some(TargetFaultKind::ReadOnly));
+        report_reach(&city, writer, None);
+        let state = city.cluster.snapshot();
+        assert_eq!(state.backup_writer(&key, state.time), Some(writer));
+    }
+    assert!(!city.get("admin", "/v1/status").await.ok().to_string().contains("backup_target_read_only"));
+}

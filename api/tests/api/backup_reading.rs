@@ -1,5 +1,6 @@
 //! Tests of what the city reads from a backup target, and of what it says about that.
 
+use axum::http::Method;
 use scp_model::{
     Actor, Command, NodeId,
     backup::target::{ReportTarget, RepositoryKey, TargetFault, TargetFaultKind, TargetReport},
@@ -49,4 +50,15 @@ async fn a_read_only_target_is_read_and_a_server_that_can_write_takes_over() {
         assert_eq!(state.backup_writer(&key, state.time), Some(writer));
     }
     assert!(!city.get("admin", "/v1/status").await.ok().to_string().contains("backup_target_read_only"));
+}
+
+#[tokio::test]
+async fn the_share_that_is_read_back_stays_until_it_is_changed() {
+    let city = city_with_target().await;
+    let change = |body| city.by("admin", Method::PATCH, NAS).json(body).send();
+
+    assert_eq!(change(json!({ "read_percent": 0 })).await.ok()["target"]["read_percent"], 0);
+    assert_eq!(change(json!({ "keep": "40d" })).await.ok()["target"]["read_percent"], 0);
+    change(json!({ "read_percent": 101 })).await.invalid();
+    assert!(change(json!({ "read_percent": 100 })).await.ok()["target"]["read_percent"].is_null());
 }

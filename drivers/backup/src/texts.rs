@@ -17,6 +17,7 @@ scp_model::catalogue! {
     password_does_not_open_repository() = "the password does not open the repository. Check that the backups belong to this city";
     repository_in_use_try_again(detail) = "the repository is in use ({detail}). Try again later; the lock of a lost server expires after 30 minutes";
     repository_damaged_check_target_disks(detail) = "the repository is damaged ({detail}). Check the target's disks";
+    download_from_target_failed(detail) = "a download from the target failed ({detail}). Check the connection, and the provider's download limits";
     cannot_be_read_from_backup(path, why) = "{path} cannot be read from the backup ({why}). For other backups, see";
 
     not_folder_on_server_mount(folder, why) = "{folder} is not a folder on the server ({why}). Mount or create it";

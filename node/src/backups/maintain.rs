@@ -108,6 +108,7 @@ impl Job {
     /// part, chosen by the date of the previous check.
     async fn find_damage(&self) -> Result<Vec<(OpenRepository, Damage)>> {
         let day = self.status().done_at.get(&RepositoryTask::Check).map_or(0, |at| at.0 / DAY_MS);
+        let percent = self.target.record()?.settings.read_percent.unwrap_or(100);
         let reads_all = self.work == Work::Repair && self.backups.state().has_new_damage(&self.key);
 
         let mut damaged = Vec::new();
@@ -118,7 +119,7 @@ impl Job {
                 self.target.has_new_files.store(true, Ordering::Relaxed);
                 open.connection.run(open.repository.check_all()).await?
             } else {
-                open.connection.run(open.repository.check(day)).await?
+                open.connection.run(open.repository.check(day, percent)).await?
             };
 
             if let Some(damage) = damage {

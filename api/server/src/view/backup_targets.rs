@@ -97,6 +97,7 @@ pub(crate) fn target(
         every_s: settings.every_s,
         next_run_at: settings.scheduled_turn(now).plus_ms(settings.every_ms()).into(),
         keep: settings.retention.to_string(),
+        read_percent: settings.read_percent,
         paused: settings.is_paused,
         hold: view.hold().map(|hold| hold.english()),
         awaits_takeover: state.awaits_takeover(name) && !state.backups.lineage.is_rehearsal,
@@ -507,6 +508,7 @@ pub(super) fn changes(command: &ChangeTarget) -> Vec<String> {
             format!("classes = {}", classes.join(",")),
             format!("paused = {}", settings.is_paused),
         ]);
+        all.extend(settings.read_percent.map(|percent| format!("read_percent = {percent}")));
         all.extend(settings.country.map(|country| format!("country = {country}")));
     }
 

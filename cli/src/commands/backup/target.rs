@@ -117,6 +117,9 @@ pub struct Settings {
     /// The time of a run, for example 22:30 or "Sat 22:30", in your time zone [a new target: 02:00 UTC]
     #[arg(long, value_name = "TIME", value_parser = recurring)]
     at: Option<Time>,
+    /// The share of the stored data that is read back each month to find damage [a new target: 100]
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(..=100))]
+    read_percent: Option<u8>,
     /// Where the storage is, for example PT [a folder or a private address: the city's country]
     #[arg(long, value_name = "CODE")]
     country: Option<String>,
@@ -133,6 +136,7 @@ impl Settings {
         BackupTargetSet {
             address,
             keep: self.keep.map(|keep| keep.to_string()),
+            read_percent: self.read_percent,
             every_s: self.every,
             at_minute: self.at.map(|at| minute_of_week(at.0)),
             country: self.country.clone(),
@@ -384,6 +388,7 @@ fn details(target: &BackupTarget) -> Vec<(&'static str, String)> {
         ("classes", target.classes.join(", ")),
         ("every", format!("{}, next at {}", duration(target.every_s), target.next_run_at)),
         ("keeps", target.keep.clone()),
+        ("reads back", format!("{} % each month", target.read_percent.unwrap_or(100))),
         ("protection", target.caveat.clone()),
         ("last run", last_run(target)),
         ("state", target.hold.clone().unwrap_or_else(|| state(target))),

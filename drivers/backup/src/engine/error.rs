@@ -44,6 +44,8 @@ pub enum Error {
     Busy(String),
     #[error("{}", texts::repository_damaged_check_target_disks(.0))]
     Damaged(String),
+    #[error("{}", texts::download_from_target_failed(.0))]
+    DownloadFailed(String),
     #[error("{}", texts::cannot_be_read_from_backup(path, why).colon(&"scpctl backup list"))]
     Unreadable {
         path: String,
@@ -146,6 +148,19 @@ const CAUSES: &[Cause] = &[
     ),
 ];
 
+/// Phrases with which restic reports that a request to the target failed, for whatever cause.
+const FAILED_REQUESTS: [&str; 5] =
+    ["Load(<", "List(", "download error", "failed to download", "circuit breaker open"];
+/// Phrases with which restic reports data that it has received, and that is wrong.
+const WRONG_DATA: [&str; 6] = [
+    "invalid data returned",
+    "ciphertext verification failed",
+    "Pack ID does not match",
+    "unexpected pack id",
+    "unexpected file size",
+    "too short",
+];
+
 impl Error {
     /// Describes the damage, if the target responded and its data is at fault.
     pub fn damage(&self) -> Option<String> {
@@ -183,7 +198,11 @@ impl Error {
             return Some(Self::Missing);
         }
 
-        CAUSES.iter().find_map(|&(phrases, error)| find(phrases).map(error))
+        // restic also concludes that a repository "contains errors" when it could not download a file.
+        match CAUSES.iter().find_map(|&(phrases, error)| find(phrases).map(error))? {
+            damaged @ Self::Damaged(_) => Some(failed_download(messages).unwrap_or(damaged)),
+            error => Some(error),
+        }
     }
 
     /// The error for a failure to run a tool of this Debian package.
@@ -198,6 +217,17 @@ impl Error {
 
 fn is_absent(line: &str) -> bool {
     line.contains("does not exist") || line.contains("no such file")
+}
+
+/// The error for a download that failed, unless some message proves that data is wrong or absent.
+pub(super) fn failed_download(messages: &str) -> Option<Error> {
+    let proves_damage = |line: &str| is_absent(line) || WRONG_DATA.iter().any(|phrase| line.contains(phrase));
+    if messages.lines().any(proves_damage) {
+        return None;
+    }
+
+    let line = messages.lines().find(|line| FAILED_REQUESTS.iter().any(|phrase| line.contains(phrase)))?;
+    Some(Error::DownloadFailed(detail(line)))
 }
 
 /// Describes the first pack that restic tried to load and did not find.

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::rest::{FileKind, RepositoryFile, Storage};
 
-/// Number of consecutive daily checks that together read all data.
+/// Number of parts into which the checks divide the data. A month's checks can read them all.
 pub const CHECK_PARTS: u64 = 30;
 /// Maximum number of ids per restic call, because each id is a command-line argument.
 const IDS_MAX: usize = 1000;
@@ -61,10 +61,13 @@ impl Repository {
         self.run(Effort::Bulk, &["prune", "--quiet", "--max-repack-size=0"]).await.map(drop)
     }
 
-    /// Checks the repository's structure, and reads one of [`CHECK_PARTS`] subsets of its data, selected by `day`. It
+    /// Checks the repository's structure, and reads the day's part of a monthly share of its data. It
     /// takes no lock, so that backups continue; a concurrent forget or prune can therefore appear as damage.
-    pub async fn check(&self, day: u64) -> Result<Option<Damage>> {
-        let subset = format!("--read-data-subset={}/{CHECK_PARTS}", day % CHECK_PARTS + 1);
+    pub async fn check(&self, day: u64, monthly_percent: u8) -> Result<Option<Damage>> {
+        let subset = match part_to_read(day, monthly_percent) {
+            Some(part) => format!("--read-data-subset={part}/{CHECK_PARTS}"),
+            None => "--read-data=false".to_owned(),
+        };
         self.check_reading(&subset).await
     }
 
@@ -266,6 +269,12 @@ impl Repository {
             Backend::S3 { .. } | Backend::Rest { .. } => Ok(()),
         }
     }
+}
+
+/// The part that a day's check reads, counted from 1. A smaller share skips days, so every part still gets its turn.
+pub(super) fn part_to_read(day: u64, monthly_percent: u8) -> Option<u64> {
+    let read_before = |day: u64| day * u64::from(monthly_percent) / 100;
+    (read_before(day + 1) > read_before(day)).then_some(read_before(day) % CHECK_PARTS + 1)
 }
 
 /// Returns the pack's id if this line of restic 0.14 or 0.18 reports a wrong hash. Failed downloads are

@@ -29,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     ByteStream, Error, Manifest, Part, Repository, Result, SEGMENT_BYTES, VolumeMap,
-    error::lost_pack,
+    error::{failed_download, lost_pack},
     manifest::{MANIFEST, segment_path},
     process::Process,
 };
@@ -126,7 +126,7 @@ impl Mount {
     /// Finds the cause of a failed read of `path`. restic's messages say more than the read's own error.
     fn explain_failure(&self, snapshot: Digest, path: &str, error: io::Error) -> Error {
         let messages = lock(&self.process).messages();
-        if let Some(recognized) = Error::recognize(&messages) {
+        if let Some(recognized) = Error::recognize(&messages).or_else(|| failed_download(&messages)) {
             return recognized;
         }
 

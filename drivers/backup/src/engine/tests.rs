@@ -180,13 +180,13 @@ async fn the_backup_after_a_repair_stores_damaged_data_again() {
 
     // Check the data subset with the damaged pack. restic assigns packs to subsets by the first byte of their id.
     let id: Digest = pack.file_name().unwrap().to_str().unwrap().parse().unwrap();
-    let damage = city.check(id.0[0].into()).await.unwrap().expect("the pack is read");
+    let damage = city.check(id.0[0].into(), 100).await.unwrap().expect("the pack is read");
     assert!(damage.corrupt_packs.contains(&id), "{damage:?}");
     city.repair(&damage, None).await.unwrap();
     let intact = city.save(Tree::new(json!(null)), &after(None)).await.unwrap().snapshot;
     assert_eq!(city.broken_snapshots(&[first, intact]).await, Ok(vec![first]));
     fs::write(dir.path().join(format!("nas/city/snapshots/{intact}")), [0; 100]).unwrap();
-    city.repair(&city.check(0).await.unwrap().expect("a snapshot is corrupt"), None).await.unwrap();
+    city.repair(&city.check(0, 0).await.unwrap().expect("a snapshot is corrupt"), None).await.unwrap();
     city.save(noisy(), &after(Some(first))).await.unwrap();
     assert_eq!(city.snapshot_ids().await.unwrap().len(), 2);
     assert!(city.open(first).await.unwrap().read_file("noise").await.unwrap() == noise);
@@ -264,4 +264,38 @@ fn an_unreachable_target_is_not_taken_for_an_empty_one() {
         let error = format!("{:?}", Error::from_messages(messages));
         assert!(error.starts_with(expected), "{messages}: {error}");
     }
+}
+
+#[test]
+fn damage_is_only_what_is_wrong_or_absent() {
+    let capped = "Load(<data/ed08570de9>, 2000247, 0) failed: download cap exceeded";
+    for (messages, is_damage) in [
+        (capped, false),
+        ("pack ed08 failed to download: Please reduce your request rate.", false),
+        ("pack ed08 contains 1 errors: [partial download error: unexpected EOF]", false),
+        ("Load(<index/ed08570de9>, 0, 0) returned error, retrying after 1s: InternalError", false),
+        ("pack ed08: does not exist", true),
+        ("Load(<data/ed08570de9>, 2000247, 0) failed: The specified key does not exist.", true),
+        ("pack ed08: unexpected file size: got 1000, expected 2000247", true),
+        (format!("{capped}\nPack ID does not match, want ed08, got dd11").as_str(), true),
+    ] {
+        let error = Error::from_messages(&format!("{messages}\nFatal: repository contains errors"));
+        assert_eq!(error.damage().is_some(), is_damage, "{messages}: {error}");
+    }
+}
+
+#[test]
+fn the_checks_read_the_monthly_share_and_reach_every_part() {
+    let parts = |days: u64, percent: u8| {
+        let mut parts: Vec<u64> =
+            (20_000..20_000 + days).filter_map(|day| maintain::part_to_read(day, percent)).collect();
+        parts.sort_unstable();
+        parts
+    };
+
+    let all = Vec::from_iter(1..=CHECK_PARTS);
+    assert_eq!(parts(30, 100), all);
+    assert_eq!(parts(30, 10).len(), 3);
+    assert_eq!(parts(300, 10), all);
+    assert!(parts(300, 0).is_empty());
 }

@@ -173,6 +173,16 @@ export const texts = {
     "Παράβλεψη των επιλογών της τελευταίας εγκατάστασης",
   ],
   "Host key": ["Chave do anfitrião", "Clave del host", "Κλειδί διακομιστή"],
+  "Data read back each month (%)": [
+    "Dados relidos por mês (%)",
+    "Datos releídos cada mes (%)",
+    "Δεδομένα που διαβάζονται κάθε μήνα (%)",
+  ],
+  "Reading finds damage. Some providers charge for downloads.": [
+    "A leitura deteta danos. Alguns fornecedores cobram as transferências.",
+    "La lectura detecta daños. Algunos proveedores cobran las descargas.",
+    "Η ανάγνωση εντοπίζει φθορές. Ορισμένοι πάροχοι χρεώνουν τις λήψεις.",
+  ],
   "Hours between backups": ["Horas entre cópias", "Horas entre copias", "Ώρες μεταξύ αντιγράφων"],
   "If a share or database of this name exists": [
     "Se existir uma partilha ou base de dados com este nome",

@@ -129,6 +129,10 @@ function settingFields(target?: Target) {
         hint: timeZone(),
         apiName: "at_minute",
       },
+      read_percent: {
+        ...numberField(t("Data read back each month (%)"), target?.read_percent ?? 100, 0, 100),
+        hint: t("Reading finds damage. Some providers charge for downloads."),
+      },
     }),
     ...section(t("Retention"), {
       days: { ...numberField(t("Daily backups"), days, 0), apiName: "keep" },
@@ -162,14 +166,17 @@ const settingsOf = (it: Settings, target?: Target) => ({
   keep: [`${it.days}d`, `${it.weeks}w`, `${it.months}m`].filter((part) => Number.parseInt(part, 10) > 0).join(),
   every_s: fromUnit(HOURS, it.hours),
   at_minute: minuteOfWeek(it.at, target),
+  read_percent: Number(it.read_percent),
   country: it.country.toUpperCase() || undefined,
   classes: CLASSES.filter((name) => it[name]),
 });
 
-function settingOptions({ keep, every_s, at_minute, country, classes }: Api["BackupTargetSet"], at?: string): Words {
+function settingOptions(settings: Api["BackupTargetSet"], at?: string): Words {
+  const { keep, every_s, at_minute, read_percent, country, classes } = settings;
   const every = every_s && (every_s % 3600 === 0 ? `${every_s / 3600}h` : `${every_s}s`);
   return [
     [option("--keep", keep), !!every && option("--every", every), at_minute !== undefined && option("--at", at)],
+    option("--read-percent", read_percent?.toString()),
     [option("--country", country), option("--classes", classes?.join())],
   ];
 }

@@ -123,6 +123,7 @@ export function TargetPage({ name }: { name: string }) {
                 !it.paused && [t("Next run"), <Time time={it.next_run_at} />],
                 [t("Schedule"), t("Every {time}", { time: duration(it.every_s) })],
                 [t("Retention"), t("{days} daily, {weeks} weekly, {months} monthly", retention(it.keep))],
+                [t("Data read back each month (%)"), String(it.read_percent ?? 100)],
                 [t("Country"), it.country ? country(it.country) : t("Unknown")],
                 [t("Classes of data"), it.classes.map(word).join(", ")],
                 !!it.host_keys?.length && [t("Host key"), <Codes of={it.host_keys} />],

@@ -34,6 +34,9 @@ pub struct BackupTarget {
     pub next_run_at: Time,
     /// Retention policy, for example `14d,8w,12m`.
     pub keep: String,
+    /// The share of the stored data that is read back each month. Absent if all of it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_percent: Option<u8>,
     pub paused: bool,
     /// Why no backups are made at all.
     pub hold: Option<String>,
@@ -298,6 +301,9 @@ pub struct BackupTargetSet {
     pub address: BackupTargetAddress,
     /// Days, weeks and months, for example `14d,8w,12m`. Default: `30d`.
     pub keep: Option<String>,
+    /// The share of the stored data that is read back each month to find damage, from 0 to 100. Default: 100.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_percent: Option<u8>,
     /// Interval between backups, in seconds. Default: one day.
     pub every_s: Option<u64>,
     /// The time of one run, in minutes after Monday 00:00 UTC. Default: 120.

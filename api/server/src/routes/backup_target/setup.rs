@@ -178,6 +178,7 @@ fn settings(
         retention: retention.map_err(|error| invalid("keep", error))?,
         is_paused: body.paused.unwrap_or(base.is_paused),
         accepts_old_key: base.accepts_old_key && call.state.level < Level::FIFTH,
+        read_percent: body.read_percent.or(base.read_percent).filter(|percent| *percent != 100),
     })
 }
 

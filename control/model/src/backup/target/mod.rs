@@ -96,6 +96,9 @@ pub struct TargetSettings {
     /// Whether backups to this target continue although a previous recovery code can decrypt them. Only
     /// release 0.4 sets it, and it has no effect from level 5 on.
     pub accepts_old_key: bool,
+    /// The share of the stored data that the checks read back each month; `None` for all of it.
+    #[serde(default, with = "Since::<5>")]
+    pub read_percent: Option<u8>,
 }
 
 impl Default for TargetSettings {
@@ -108,6 +111,7 @@ impl Default for TargetSettings {
             retention: BackupRetention { days: 30, weeks: 0, months: 0 },
             is_paused: false,
             accepts_old_key: false,
+            read_percent: None,
         }
     }
 }

@@ -94,6 +94,7 @@ fn settings_are_acceptable(settings: &TargetSettings) -> Verdict {
     let ranges = [
         ("every_s", settings.every_s, 60, 31 * DAY_MS / 1000),
         ("at_minute", u64::from(settings.at_minute), 0, WEEK_MS / MINUTE_MS - 1),
+        ("read_percent", u64::from(settings.read_percent.unwrap_or(100)), 0, 100),
     ];
 
     for (field, value, min, max) in ranges {

@@ -62,3 +62,16 @@ async fn the_share_that_is_read_back_stays_until_it_is_changed() {
     change(json!({ "read_percent": 101 })).await.invalid();
     assert!(change(json!({ "read_percent": 100 })).await.ok()["target"]["read_percent"].is_null());
 }
+
+#[tokio::test]
+async fn the_list_and_the_status_name_an_unsaved_ephemeral_disk() {
+    let city = city_with_target().await;
+    city.image("debian").await;
+    let vm = json!({ "name": "scratch", "flavor": "small", "image": "debian", "ephemeral_disk": true });
+    city.post("member", "/v1/vms", vm).await.ok();
+
+    let listed = city.get("member", "/v1/backups?name=scratch").await.ok();
+    assert_eq!(listed["items"][0]["has_ephemeral_disk"], true, "{listed}");
+    let message = warning(&city, "backup_ephemeral_disk").await["message"].to_string();
+    assert!(message.contains("scratch"), "{message}");
+}

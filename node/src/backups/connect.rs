@@ -1,8 +1,11 @@
 //! Opens targets and their repositories at all kinds of location. Nothing here contacts the target.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use futures::{FutureExt, future::BoxFuture};
 use scp_backup::{
     engine::{self, Access, Backup, Error, Reader, Repository, Target, Workspace},
@@ -21,7 +24,7 @@ use scp_model::{
 };
 use tokio::sync::Mutex;
 
-use super::Backups;
+use super::{Backups, maintain::IDS_MAX};
 use crate::identity::{encryption::await_project_key, secrets};
 
 /// A connection to a backup location. Concurrent jobs need one each, because the local relay through which
@@ -70,8 +73,42 @@ impl Readers {
             None => state.sending_directory(&self.key.target),
         };
 
+        let opened = self.open_in(directory, snapshot).await;
+        let cause = opened.as_ref().err().and_then(|error| error.downcast_ref::<Error>());
+        let is_absent = matches!(cause, Some(Error::Missing | Error::Unreadable { is_data_lost: false, .. }));
+        if is_absent && let Err(error) = self.report_vanished(directory).boxed().await {
+            tracing::warn!(name = %self.key.target, %error, "the loss of a backup was not recorded");
+        }
+        opened
+    }
+
+    async fn open_in(&self, directory: Option<KeyDirectory>, snapshot: Digest) -> Result<Backup> {
         let reader = self.reader(directory).await?;
         Ok(self.connection.run(reader.open(snapshot)).await?)
+    }
+
+    /// Reports the backups that the catalog lists and the target lacks, as after a rollback of the target.
+    async fn report_vanished(&self, directory: Option<KeyDirectory>) -> Result<()> {
+        // The state is read before the listing, so that a backup made in between is not taken to be missing.
+        let state = self.backups.state();
+        let Some(known) = state.backups.repositories.get(&self.key) else { return Ok(()) };
+        if known.status.awaits_revival {
+            return Ok(());
+        }
+
+        let repository = self.backups.repository(&self.target, &self.key, directory).await?;
+        let listed = self.connection.run(repository.snapshots()).await?.all()?;
+        let found = self.connection.run(Target::discover(self.connection.access.clone())).await?;
+        ensure!(found.id() == self.target.id(), Error::Replaced);
+
+        let present: BTreeSet<Digest> = listed.iter().map(|snapshot| snapshot.id).collect();
+        let expected = known.catalog.values().filter(|entry| entry.directory == directory);
+        let gone: Vec<Digest> =
+            expected.map(|entry| entry.snapshot).filter(|id| !present.contains(id)).collect();
+        for batch in gone.chunks(IDS_MAX) {
+            self.backups.report_on(&self.key, RepositoryReport::Gone(batch.to_vec())).await?;
+        }
+        Ok(())
     }
 
     async fn reader(&self, directory: Option<KeyDirectory>) -> Result<Reader> {
@@ -124,7 +161,7 @@ impl Connection {
             let result = work.await;
             let damage = result.as_ref().err().and_then(Error::damage);
             if let Some(why) = damage
-                && let Err(error) = backups.report_damage(key, why).await
+                && let Err(error) = backups.report_on(key, RepositoryReport::Damage(Some(why))).await
             {
                 tracing::warn!(name = %key.target, %error, "the damage of a repository was not recorded");
             }
@@ -172,14 +209,14 @@ impl Backups {
         Ok(Readers { connection, target, backups: self.clone(), key: key.clone(), started: Mutex::default() })
     }
 
-    async fn report_damage(&self, key: &RepositoryKey, why: String) -> Result<()> {
+    async fn report_on(&self, key: &RepositoryKey, report: RepositoryReport) -> Result<()> {
         let identity =
             self.state().backups.targets.get(&key.target).map(|target| target.access.identity.clone());
         let Some(identity) = identity else { return Ok(()) };
 
         let node = self.proposer.me();
         let target = key.target.clone();
-        let report = TargetReport::Repository(key.project, RepositoryReport::Damage(Some(why)));
+        let report = TargetReport::Repository(key.project, report);
         let command = Command::ReportTarget(Box::new(ReportTarget { node, target, identity, report }));
         Ok(self.proposer.command(Actor::Node(node), command).boxed().await?.result?)
     }

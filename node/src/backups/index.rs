@@ -9,7 +9,7 @@ use anyhow::Result;
 use scp_backup::engine::{Error, Snapshot};
 use scp_model::{
     Digest,
-    backup::target::{BackupDescription, CatalogEntry, RepositoryReport},
+    backup::target::{BackupDescription, CatalogEntry, DAY_MS, RepositoryReport, RepositoryTask},
 };
 use scp_state::State;
 
@@ -96,7 +96,11 @@ impl Job {
             self.report(RepositoryReport::Gone(batch.to_vec())).await?;
         }
 
-        if !present.is_empty() && self.looks_for_damage() {
+        // The listing before each scheduled run leaves the structure to the daily check. A request resets this time.
+        let listed_at = known.status.done_at.get(&RepositoryTask::Index);
+        let is_routine =
+            gone.is_empty() && listed_at.is_some_and(|at| self.backups.now().since_ms(*at) < DAY_MS);
+        if !is_routine && !present.is_empty() && self.looks_for_damage() {
             let damage = open.connection.run(open.repository.check_structure()).await;
             match damage {
                 Ok(None) => {}

@@ -53,6 +53,7 @@ scp_model::catalogue! {
     intruder_who_controls_server_can() = "An intruder who controls a server can delete these backups. S3 with object lock or a partner city prevents that";
     backups_intruder_deletes_stay_recoverable(what) = "Backups that an intruder deletes stay recoverable for {what}. The storage's owner can still destroy them";
     fix_then() = "Fix that, then";
+    keep_lasting_data_on_volume() = "Keep data that must last on a volume";
     use_nas_usb_disk_or() = "Use a NAS, a USB disk or S3 instead";
     if_target_files_can_be() = "If the target's files can be brought back, do that, then";
     otherwise_these_backups_deleted_after() = "Otherwise these backups are deleted after a week. The last backup of a lost object stays until";

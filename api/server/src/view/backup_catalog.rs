@@ -87,6 +87,11 @@ fn inherited(state: &State, history: &BackupHistory<'_>, living: &SavedObject) -
         .collect()
 }
 
+pub(super) fn has_ephemeral_disk(state: &State, subject: Subject) -> bool {
+    let Subject::Vm(vm) = subject else { return false };
+    state.saved_object(subject).is_some() && state.root_of(vm).is_none()
+}
+
 fn statuses<'a>(histories: &[BackupHistory<'a>], subject: Subject) -> Vec<&'a SavedStatus> {
     histories.iter().filter_map(|history| history.repository.objects.get(&subject)).collect()
 }
@@ -112,6 +117,7 @@ fn service(
         project: project.clone(),
         deleted: state.saved_object(subject).is_none(),
         in_trash: state.trashed(subject).is_some(),
+        has_ephemeral_disk: has_ephemeral_disk(state, subject),
         last_backup: last.as_ref().map(|last| point(state, last)),
         failure: failure.map(|failure| failure.why.clone()),
         proven_at: proof.map(|proof| proof.at.into()),

@@ -23,6 +23,7 @@ use scp_state::{
 };
 
 use super::{
+    backup_catalog::has_ephemeral_disk,
     namesakes::Naming,
     warnings::{WARNINGS_EACH, Warnings, named},
 };
@@ -438,6 +439,15 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Naming<'_>, out: &mut W
     if !left_out.is_empty() {
         let remedy = terms::see_why().colon(&format!("scpctl backup target show {first}"));
         out.add_coded("backup_project_left_out", &message::projects_left_out(named(&left_out)), &remedy);
+    }
+
+    let vms = state.compute.vms.keys().map(|id| Subject::Vm(*id));
+    let ephemeral = vms.filter(|vm| has_ephemeral_disk(state, *vm));
+    let titles: Vec<String> =
+        ephemeral.map(|vm| names.with_project(title(state, vm, names.shown), vm.id())).collect();
+    if !titles.is_empty() {
+        let remedy = texts::keep_lasting_data_on_volume().colon(&"scpctl volume create --help");
+        out.add_coded("backup_ephemeral_disk", &message::ephemeral_disks_unsaved(named(&titles)), &remedy);
     }
 }
 

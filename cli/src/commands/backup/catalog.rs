@@ -151,6 +151,7 @@ fn service_rows(services: &[ServiceBackups]) -> String {
             _ if service.deleted => format!("deleted; id {}", service.id),
             (Some(why), _) => format!("backup failed: {why}"),
             (None, Some(why)) => format!("test restore failed: {why}"),
+            (None, None) if service.has_ephemeral_disk => "its ephemeral boot disk is not saved".to_owned(),
             (None, None) => String::new(),
         };
 

@@ -205,6 +205,7 @@ crate::catalogue! {
     backups_vanished(count, owner, target) = "backups of {owner} have disappeared from {target}: {count}";
     backup_task_failed(task, owner, target, error) = "the {task} of the backups of {owner} in {target} failed: {error}";
     proof_failed(service, target, error) = "the test restore of {service} from {target} failed: {error}";
+    ephemeral_disks_unsaved(vms) = "no backup has the ephemeral boot disk of {vms}";
     projects_left_out(projects) = "no backup target takes {projects}";
 
     // Applications.

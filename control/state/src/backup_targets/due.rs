@@ -319,7 +319,13 @@ impl State {
 
         let has_backups = is_writable && !repository.catalog.is_empty();
         let is_locked = matches!(target.access.protection, TargetProtection::Locked { .. });
-        let index_every_ms = if self.awaits_revival(key) { 0 } else { DAY_MS };
+        // Each scheduled run starts with a listing, which notices a target that was rolled back.
+        let predates_run = self.backup_hold(&key.target).is_none()
+            && status
+                .done_at
+                .get(&RepositoryTask::Index)
+                .is_some_and(|at| *at < target.settings.scheduled_turn(now));
+        let index_every_ms = if self.awaits_revival(key) || predates_run { 0 } else { DAY_MS };
         let extends_locks = has_backups && is_locked && key.project.is_none();
         let may_check = has_backups && self.deletion_hold(&key.target).is_none();
         let may_prune = has_backups && repository.expired.is_empty() && self.may_expire(key);

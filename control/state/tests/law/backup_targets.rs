@@ -113,6 +113,22 @@ fn an_application_keeps_the_chain_and_the_settings_of_its_files() {
 }
 
 #[test]
+fn each_scheduled_run_lists_the_repository() {
+    let mut world = city();
+    must(&mut world, "target-add every=3600");
+    work(&mut world);
+    let key = RepositoryKey { target: nas(), project: None };
+    let is_listing_due =
+        |world: &World| world.state.backup_tasks_due(&key, world.now()).contains(&RepositoryTask::Index);
+    assert!(!is_listing_due(&world));
+
+    world.run(&format!("wait ms={HOUR_MS}"));
+    assert!(is_listing_due(&world));
+    work(&mut world);
+    assert!(!is_listing_due(&world));
+}
+
+#[test]
 fn a_new_package_is_saved_before_the_city_and_its_last_copy_stays_while_it_is_lost() {
     let mut world = city();
     nights(&mut world, 1);

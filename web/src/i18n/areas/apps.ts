@@ -183,6 +183,11 @@ export const texts = {
     "La lectura detecta daños. Algunos proveedores cobran las descargas.",
     "Η ανάγνωση εντοπίζει φθορές. Ορισμένοι πάροχοι χρεώνουν τις λήψεις.",
   ],
+  "Ephemeral disk not saved": [
+    "Disco efémero não copiado",
+    "Disco efímero no copiado",
+    "Ο εφήμερος δίσκος δεν αποθηκεύεται",
+  ],
   "Hours between backups": ["Horas entre cópias", "Horas entre copias", "Ώρες μεταξύ αντιγράφων"],
   "If a share or database of this name exists": [
     "Se existir uma partilha ou base de dados com este nome",

@@ -24,7 +24,8 @@ export const useSaved = ({ id, project }: Pick<Named, "id" | "project">) =>
 export const LastBackup = ({ of }: { of?: Saved }) => (
   <>
     {of?.last_backup ? <Ago time={of.last_backup.at} /> : <span class="badge warn">{t("No backup yet")}</span>}{" "}
-    {of?.failure && <Phase of="failed" />}
+    {of?.failure && <Phase of="failed" />}{" "}
+    {of?.has_ephemeral_disk && <span class="badge warn">{t("Ephemeral disk not saved")}</span>}
   </>
 );
 

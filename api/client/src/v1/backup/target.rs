@@ -367,6 +367,9 @@ pub struct ServiceBackups {
     /// The trash still has the deleted object, with newer data than its backups.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_trash: bool,
+    /// The VM boots from an ephemeral disk, which no backup has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_ephemeral_disk: bool,
     pub last_backup: Option<RestorePoint>,
     /// Why the last attempt failed.
     pub failure: Option<String>,

@@ -84,6 +84,7 @@ fn setup(world: &mut World, line: &Line<'_>) -> TargetSetup {
         retention: line.setting("keep").unwrap_or("3d").parse().expect("a retention"),
         is_paused: line.setting("paused").is_some(),
         accepts_old_key: line.setting("old-key").is_some(),
+        every_s: line.number("every").unwrap_or(DAY_MS / 1000),
         read_percent: line.setting("read").map(|percent| percent.parse().expect("a percentage")),
         ..TargetSettings::default()
     };

@@ -16,7 +16,8 @@
 //! - A source fails: restic is killed before it sees the error, and saves no snapshot.
 //! - A run is interrupted at its end: an unreported snapshot may exist. [`Reader::is_complete`] checks it.
 //! - A killed restic leaves its lock. The next command that the lock blocks removes it: immediately on the same server, and after
-//!   30 minutes on another. Only the exclusive locks of forget, prune and repair block backups.
+//!   30 minutes on another, or if another program has its pid. Only the exclusive locks of forget, prune and repair
+//!   block backups.
 
 mod access;
 mod disk_view;

@@ -24,6 +24,9 @@ use crate::{
 const PIN_FOLDER: &str = r#"{ command exec 9<"${RESTIC_REPOSITORY#local:}"; } 2>/dev/null &&
 RESTIC_REPOSITORY=local:/proc/self/fd/9; exec "$@""#;
 
+/// Command prefix that gives restic another host name, so that it judges all locks by their age and signals no process.
+const AS_OTHER_HOST: &[&str] = &["unshare", "--uts", "sh", "-c", "hostname scp-unlock && exec \"$@\"", "sh"];
+
 /// A restic repository. The first [`save`](Self::save) creates it.
 #[derive(Clone)]
 pub struct Repository {
@@ -75,6 +78,12 @@ impl Listing {
 struct Config {
     #[serde(deserialize_with = "hex")]
     id: Digest,
+}
+
+#[derive(Deserialize)]
+struct Lock {
+    hostname: String,
+    pid: u32,
 }
 
 /// Selects the priority and the time limit of a command.
@@ -189,7 +198,29 @@ impl Repository {
     }
 
     pub(super) async fn remove_stale_locks(&self) -> Result<()> {
-        Box::pin(self.attempt(Effort::Metadata, &["unlock"])).await?.success().map(drop)
+        // restic tests the process of a lock of this host with SIGHUP, which restic ignores and most programs die of.
+        let wrapper: &[&str] =
+            if Box::pin(self.has_lock_with_reused_pid()).await? { AS_OTHER_HOST } else { &[] };
+        let command = self.command(Priority::Normal, wrapper, &["unlock"]);
+        let mut process = Process::start(command, &self.target.access)?;
+        Box::pin(process.finish()).await?.success().map(drop)
+    }
+
+    /// Whether a lock of this host has the pid of a process that is not restic.
+    async fn has_lock_with_reused_pid(&self) -> Result<bool> {
+        let host = tokio::fs::read_to_string("/proc/sys/kernel/hostname").await?;
+        let listed = self.attempt(Effort::Metadata, &["list", "locks", "--no-lock"]).await?.success()?;
+
+        for id in listed.output.lines().filter(|line| line.parse::<Digest>().is_ok()) {
+            let shown = self.attempt(Effort::Quick, &["cat", "lock", id, "--no-lock"]).await;
+            // A lock that is gone or unreadable gives restic no pid either.
+            let Ok(lock) = shown.and_then(|exit| parse::<Lock>(&exit.output)) else { continue };
+            let program = tokio::fs::read_to_string(format!("/proc/{}/comm", lock.pid)).await;
+            if lock.hostname == host.trim() && program.is_ok_and(|name| name.trim() != "restic") {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Removes all of restic's locks. The caller must know that the servers that took them are destroyed,

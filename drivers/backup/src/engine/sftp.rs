@@ -123,6 +123,9 @@ impl Sftp {
             "--option=sftp.command=sh -c 'exec setpriv --pdeathsig KILL ssh -F {} -s target sftp 2>/proc/$PPID/fd/2'",
             self.config.path()
         ));
+        // Before 0.17, restic waits a round trip for each write, so only parallel uploads fill a distant link. They share
+        // one SSH connection.
+        restic.arg("--option=sftp.connections=25");
         self.set_askpass(restic);
         format!("sftp:target:{}", self.path)
     }

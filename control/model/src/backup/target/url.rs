@@ -165,6 +165,7 @@ fn parse_s3(scheme: &str, authority: &str, path: &str) -> Result<TargetLocation,
     // Infer the region from the host name, which is `s3.REGION.DOMAIN.TLD` at many providers.
     let region = match host.split('.').collect::<Vec<_>>()[..] {
         ["s3", region, _, _] if region.contains('-') => region,
+        ["s3", region, .., "cloud", "ovh", "net"] => region,
         _ => "us-east-1",
     };
 
@@ -194,6 +195,22 @@ mod tests {
             let location = TargetLocation::from_url(typed).unwrap();
             assert_eq!(location.url(), canonical);
             assert_eq!(TargetLocation::from_url(canonical), Ok(location));
+        }
+    }
+
+    #[test]
+    fn the_region_comes_from_the_host_name() {
+        for (host, expected) in [
+            ("s3.eu-west-1.amazonaws.com", "eu-west-1"),
+            ("s3.gra.io.cloud.ovh.net", "gra"),
+            ("s3.eu-west-par.io.cloud.ovh.net", "eu-west-par"),
+            ("s3.storage.town.example", "us-east-1"),
+        ] {
+            let location = TargetLocation::from_url(&format!("s3://{host}/town")).unwrap();
+            assert!(
+                matches!(&location, TargetLocation::S3 { region, .. } if region == expected),
+                "{location:?}"
+            );
         }
     }
 

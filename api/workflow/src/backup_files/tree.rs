@@ -8,6 +8,7 @@ use std::{
 };
 
 use scp_client::v1::{SavedFile, SavedFileKind};
+use unicode_normalization::UnicodeNormalization;
 
 /// Maximum symlinks followed in one path, as in Linux.
 const LINKS_MAX: usize = 40;
@@ -127,12 +128,32 @@ impl Tree {
         }
 
         let ignores_case = directory.layers.iter().any(|(system, _)| self.systems[*system].ignores_case());
-        if !ignores_case {
-            return Ok(None);
-        }
+        // A keyboard composes accents, and macOS stores them decomposed.
+        let comparable = |name: &OsStr| {
+            let composed: String = name.to_str()?.nfc().collect();
+            Some(if ignores_case { composed.to_lowercase() } else { composed })
+        };
 
-        let wanted = name.to_string_lossy().to_lowercase();
-        let child = children.into_iter().find(|(name, _)| name.to_string_lossy().to_lowercase() == wanted);
+        let Some(wanted) = comparable(name) else { return Ok(None) };
+        let child =
+            children.into_iter().find(|(name, _)| comparable(name.as_os_str()).as_ref() == Some(&wanted));
         Ok(child.map(|(_, node)| node))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_found_however_its_accents_are_encoded() {
+        let node = |path: &str| Node { path: path.into(), layers: Vec::new() };
+        let mut tree = Tree { systems: Vec::new(), mounts: vec![node("/cafe\u{301}"), node("/p\u{e3}o")] };
+        let mut find = |path: &str| tree.find(&node("/"), Path::new(path)).unwrap().map(|found| found.path);
+
+        assert_eq!(find("caf\u{e9}"), Some(PathBuf::from("/cafe\u{301}")));
+        assert_eq!(find("pa\u{303}o"), Some(PathBuf::from("/p\u{e3}o")));
+        assert_eq!(find("cafe"), None);
+        assert_eq!(find("CAF\u{c9}"), None);
     }
 }

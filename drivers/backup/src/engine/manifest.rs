@@ -42,22 +42,32 @@ pub struct Part {
     pub digest: u64,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ManifestError {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("it has format version {0}, which needs a newer release")]
+    Version(u32),
+    #[error("it lists an invalid path or segment")]
+    InvalidEntry,
+}
+
 impl Manifest {
-    pub(super) fn parse(json: &[u8]) -> Result<Self, String> {
+    pub(super) fn parse(json: &[u8]) -> Result<Self, ManifestError> {
         #[derive(Deserialize)]
         struct Header {
             version: u32,
         }
 
-        let Header { version } = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+        let Header { version } = serde_json::from_slice(json)?;
         if version != VERSION {
-            return Err(format!("it has format version {version}, which needs a newer release"));
+            return Err(ManifestError::Version(version));
         }
 
-        let manifest: Self = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+        let manifest: Self = serde_json::from_slice(json)?;
         let is_valid = manifest.files.keys().all(|path| is_valid_path(path))
             && manifest.volumes.values().all(|map| map.is_valid());
-        if is_valid { Ok(manifest) } else { Err("it lists an invalid path or segment".into()) }
+        if is_valid { Ok(manifest) } else { Err(ManifestError::InvalidEntry) }
     }
 
     /// The number of files and segments.

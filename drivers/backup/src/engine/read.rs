@@ -154,7 +154,10 @@ async fn announces_mount(output: &mut ChildStdout) -> io::Result<bool> {
 impl Reader {
     pub async fn open(&self, snapshot: Digest) -> Result<Backup> {
         let read = |root: PathBuf| fs::read(root.join(MANIFEST)).map(|json| Manifest::parse(&json));
-        let manifest = self.run(snapshot, MANIFEST, read).await?.map_err(|why| unreadable(MANIFEST, &why))?;
+        let manifest = self
+            .run(snapshot, MANIFEST, read)
+            .await?
+            .map_err(|error| unreadable(MANIFEST, &error.to_string()))?;
         Ok(Backup { reader: self.clone(), snapshot, manifest: Arc::new(manifest) })
     }
 

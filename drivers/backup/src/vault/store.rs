@@ -266,8 +266,8 @@ mod tests {
             Self { store, city: Name::new("agueda").expect("a name"), dir }
         }
 
-        fn ask(&self, request: &VaultRequest) -> Result<VaultReply, String> {
-            self.store.execute(&self.city, LIMITS, request).map_err(|error| error.to_string())
+        fn ask(&self, request: &VaultRequest) -> io::Result<VaultReply> {
+            self.store.execute(&self.city, LIMITS, request)
         }
 
         /// Stores a piece as release 0.3 did.
@@ -281,7 +281,7 @@ mod tests {
             write(&backups.join(format!("{stored_at}-{}-{}", record.at.0, record.pieces)), &[]);
         }
 
-        fn first_piece(&self) -> Result<VaultReply, String> {
+        fn first_piece(&self) -> io::Result<VaultReply> {
             self.ask(&VaultRequest::Get(RECORD.piece(0)))
         }
     }
@@ -292,13 +292,16 @@ mod tests {
         rig.put(&RECORD.piece(0), b"first");
         let second = VaultRequest::Put(RECORD.piece(0), Bytes::from_static(b"second"));
         for request in [VaultRequest::Has(RECORD.piece(0)), second, VaultRequest::Commit(RECORD)] {
-            assert!(rig.ask(&request).is_err_and(|why| why.contains("Upgrade your city")), "{request:?}");
+            assert!(
+                rig.ask(&request).is_err_and(|error| error.to_string().contains("Upgrade your city")),
+                "{request:?}"
+            );
         }
 
         // A piece with the same name and an earlier date is a separate file, which expires alone.
         rig.put(&Piece { until: Timestamp(2000), ..RECORD.piece(0) }, b"third");
         rig.store.remove_expired(Timestamp(UNTIL.0 - 1)).expect("it is removed");
-        assert_eq!(rig.first_piece(), Ok(VaultReply::Piece(Bytes::from_static(b"first"))));
+        assert_eq!(rig.first_piece().expect("it stays"), VaultReply::Piece(Bytes::from_static(b"first")));
         rig.store.remove_expired(UNTIL).expect("it is removed");
         assert_eq!(names(&rig.store.root.join("agueda")).expect("readable"), [""; 0]);
     }
@@ -312,7 +315,7 @@ mod tests {
         let whole = fs::read(&path).expect("readable");
         for damaged in [[b"F", &whole[1..]].concat(), whole[..10].to_vec(), Vec::new()] {
             fs::write(&path, damaged).expect("writable");
-            assert!(rig.first_piece().is_err_and(|why| why.contains("damaged")));
+            assert!(rig.first_piece().is_err_and(|error| error.to_string().contains("damaged")));
         }
     }
 
@@ -321,22 +324,22 @@ mod tests {
         let rig = Rig::new();
         for name in ["../a", ""] {
             let request = VaultRequest::Get(Piece { name: name.into(), ..RECORD.piece(0) });
-            assert!(rig.ask(&request).is_err_and(|why| why.contains("no name")), "{name}");
+            assert!(rig.ask(&request).is_err_and(|error| error.to_string().contains("no name")), "{name}");
         }
     }
 
     #[test]
     fn data_beyond_the_quota_or_the_free_space_is_refused_with_its_cause() {
         let mut rig = Rig::new();
-        let admit = |rig: &Rig, used| {
-            let admitted = rig.store.admit(&rig.city, LIMITS, used, 1, rig.dir.path());
-            admitted.map_err(|error| error.to_string())
-        };
-        assert_eq!(admit(&rig, LIMITS.quota_bytes), Ok(()));
-        assert!(admit(&rig, LIMITS.quota_bytes + 1).is_err_and(|why| why.contains("quota of 1 MiB")));
+        let admit = |rig: &Rig, used| rig.store.admit(&rig.city, LIMITS, used, 1, rig.dir.path());
+        admit(&rig, LIMITS.quota_bytes).expect("it fits");
+        assert!(
+            admit(&rig, LIMITS.quota_bytes + 1)
+                .is_err_and(|error| error.to_string().contains("quota of 1 MiB"))
+        );
 
         rig.store.free_bytes_min = u64::MAX;
-        assert!(admit(&rig, 1).is_err_and(|why| why.contains("is full")));
+        assert!(admit(&rig, 1).is_err_and(|error| error.to_string().contains("is full")));
     }
 
     #[test]

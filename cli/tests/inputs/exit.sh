@@ -20,7 +20,7 @@ cancelled_export() {
     scpctl project export library cancelled-export 2>&1 | while read -r line; do
         echo "$line"
         [[ $line == '[1/'* ]] || continue
-        operation=$(in_library operation list | grep 'export download *running' | grep -Eo '[0-9a-f-]{36}')
+        operation=$(in_library operation list | grep 'export download *running' | grep -v shop | grep -Eo '[0-9a-f-]{36}')
         scpctl operation cancel "$operation" >/dev/null 2>&1 </dev/null
     done
 }

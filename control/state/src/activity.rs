@@ -49,7 +49,8 @@ impl State {
         self.is_quiet(resource(Kind::App, key.app))
     }
 
-    /// The quiet services that the activation of a service or a project starts. A test restore is never activated.
+    /// The quiet services that the activation of a service or a project starts. A test restore or an export's copy
+    /// is never activated.
     pub fn awaiting_activation(&self, subject: Subject) -> Vec<Subject> {
         let mut services = vec![subject];
         match subject {
@@ -60,7 +61,8 @@ impl State {
             _ => {}
         }
 
-        services.retain(|service| self.is_quiet(*service) && self.proof_of(*service).is_none());
+        services.retain(|service| self.is_quiet(*service));
+        services.retain(|service| self.proof_of(*service).is_none() && !self.is_export_copy(*service));
         services
     }
 

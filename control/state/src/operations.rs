@@ -45,6 +45,13 @@ impl OperationTables {
             .filter(|operation| operation.work.is(OperationKind::DatabaseRestore))
     }
 
+    /// The running download that has, or is about to create, this database as the copy for an export.
+    pub(crate) fn download_of(&self, database: ResourceId) -> Option<&Arc<Operation>> {
+        self.running
+            .get(&OperationId(database.0))
+            .filter(|operation| operation.work.is(OperationKind::ExportDownload))
+    }
+
     /// Makes a database's restore irreversible, because the database now admits clients.
     pub(crate) fn publish_database_restore(&mut self, database: ResourceId) {
         if let Some(operation) = self.database_restore(database).cloned() {

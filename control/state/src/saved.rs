@@ -7,7 +7,7 @@ use scp_model::{
     },
     database::Encryption,
     image::{Firmware, Image},
-    operation::{Operation, OperationKind},
+    operation::{Operation, OperationKind, Undo},
     resource::{Resource, ResourceKey, Spec},
     vm::{Vm, VmSpec},
 };
@@ -24,6 +24,12 @@ impl State {
     /// The test restore that created this temporary object, if any.
     pub fn proof_of(&self, subject: Subject) -> Option<&Operation> {
         self.restorer_of(subject).filter(|operation| operation.work.is(OperationKind::BackupProof))
+    }
+
+    /// Whether this is a database that exists only while an export dumps it.
+    pub(crate) fn is_export_copy(&self, subject: Subject) -> bool {
+        let Subject::Resource(key) = subject else { return false };
+        self.operations.download_of(key.id).is_some_and(|download| download.created.contains(&subject))
     }
 
     /// Whether a service must not start or admit clients yet, because its restore or import is still running
@@ -45,14 +51,14 @@ impl State {
         })
     }
 
-    /// The temporary objects of a project's test restores. They do not count against its quota.
-    pub(crate) fn proof_objects(&self, project: ProjectId) -> impl Iterator<Item = Subject> {
+    /// The temporary objects of a project's test restores and exports. They do not count against its quota.
+    pub(crate) fn temporary_objects(&self, project: ProjectId) -> impl Iterator<Item = Subject> {
         let running = self.operations.running.values();
-        let proofs = running.filter(move |operation| {
-            operation.work.is(OperationKind::BackupProof) && operation.work.project() == Some(project)
+        let owners = running.filter(move |operation| {
+            operation.work.undo() == Undo::Always && operation.work.project() == Some(project)
         });
-        proofs
-            .flat_map(|proof| proof.created.iter().copied())
+        owners
+            .flat_map(|owner| owner.created.iter().copied())
             .filter(move |created| self.name_of(*created).is_some())
     }
 
@@ -61,7 +67,9 @@ impl State {
         let seeds: Vec<Subject> =
             self.describe_backup(item, self.time)?.objects().map(|object| object.subject).collect();
         let mut settings = self.saved_settings(self.project_of(item)?).around(&seeds, |_| true);
-        settings.objects.retain(|object| self.restorer_of(object.subject).is_none());
+        settings.objects.retain(|object| {
+            self.restorer_of(object.subject).is_none() && !self.is_export_copy(object.subject)
+        });
         Some(settings)
     }
 

@@ -30,7 +30,7 @@ routes! {
         => 200: SignedText, fn sign_project_export(&query);
 
     /// Start an operation that takes snapshots for `GET /v1/volumes/{name}/content`, and deletes them when it ends. They take no quota.
-    /// A volume keeps those of its two newest downloads.
+    /// A volume keeps those of its two newest downloads. A database's copy takes no quota either, and a database has one at a time.
     start_export_download(project: &str = PROJECT):
         post "/v1/projects/{project}/export/downloads", body: ExportDownloadStart
         => 202: Operation, fn start_export_download(&body);

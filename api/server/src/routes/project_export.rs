@@ -15,7 +15,7 @@ use scp_api_core::{
 };
 use scp_client::signed::{self, Said};
 use scp_model::{
-    Digest, ImageId, Kind, OperationId, ProjectId, Rejection, Subject,
+    Digest, ImageId, Kind, Level, OperationId, ProjectId, Rejection, Subject,
     command::Access,
     operation::{OperationChange, OperationKind},
     tenancy::City,
@@ -23,7 +23,7 @@ use scp_model::{
 };
 use scp_operations::{
     Steps, job,
-    kinds::project::download::{ExportDownloadSteps, Plan, READY},
+    kinds::project::download::{ExportDownloadSteps, Plan, READY, instant},
     view as operation_view, workflow,
 };
 use scp_workflow::project::import::{INCOMPLETE, LABEL};
@@ -117,8 +117,18 @@ pub(crate) async fn start_export_download(
     let subject = Subject::Project(project_id);
     let id = workflow::id(&call);
     if call.state.operations.get(id).is_none() {
-        let plan = plan_download(&call, &project, &body).await?;
-        let work = ExportDownloadSteps::work(&call, subject, call.find_project(&project)?.name.clone());
+        let mut plan = plan_download(&call, &project, &body).await?;
+        let mut work = ExportDownloadSteps::work(&call, subject, call.find_project(&project)?.name.clone());
+        if let Some(copy) = &body.copy {
+            call.needs_level(Level::FIFTH)?;
+            let database = call.find_resource(Kind::Database, &copy.database, Some(project.as_str()))?;
+            // Audit the access here, because the dump's own entry names only the copy.
+            call.look(Access::DatabaseConnection, Subject::Resource(database.key())).await?;
+
+            work.name = database.name.clone();
+            work.lock = Some(format!("export {}", database.id));
+            plan.copy = Some(v1::ExportCopy { database: database.id.to_string(), at: copy.at });
+        }
         ExportDownloadSteps::start(&mut call, work, &plan).await?;
     }
 
@@ -185,6 +195,7 @@ pub(crate) async fn renew_export_download(
     call.ok(&v1::ExportDownload {
         operation: operation_view::operation(&call, operation),
         is_ready: operation.checkpoints.contains_key(READY),
+        instant: instant(operation).map(v1::Time),
         snapshots: snapshots.into_values().collect(),
     })
 }

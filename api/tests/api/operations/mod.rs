@@ -3,6 +3,7 @@
 mod admission;
 mod backups;
 mod consequences;
+mod export_copies;
 mod exports;
 mod faults;
 mod footprint;

@@ -42,8 +42,11 @@ pub struct Description {
     pub vms: Vec<v1::Vm>,
     pub apps: Vec<Resource<v1::App>>,
     pub load_balancers: Vec<Resource<v1::LoadBalancer>>,
-    /// For each exported file's path, the time at which the export started reading its data.
+    /// For each exported file's path, the time of its data, or at which the export started reading it.
     pub taken_at: BTreeMap<String, v1::Time>,
+    /// For each running application's name, the instant of its release, settings, files and databases, if they share one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub instants: BTreeMap<String, v1::Time>,
     pub not_exported: Vec<String>,
 }
 
@@ -169,6 +172,10 @@ impl Description {
         let mut ports = list::<v1::Port>(client, id).await?;
         ports.retain(|port| port.spec.app.is_none());
 
+        // Skip the temporary copies of other exports.
+        let mut databases = list::<v1::Database>(client, id).await?;
+        databases.retain(|database| database.name != v1::ExportCopy::name(&database.id));
+
         let apps = list::<v1::App>(client, id).await?;
         let load_balancers = list::<v1::LoadBalancer>(client, id).await?;
         let is_restricted = apps.iter().any(|app| app.spec.staff_only.is_some())
@@ -198,11 +205,12 @@ impl Description {
             images: list_images(client, id).await?,
             volumes,
             shares,
-            databases: list(client, id).await?,
+            databases,
             vms: list_vms(client, id).await?,
             apps,
             load_balancers,
             taken_at: BTreeMap::new(),
+            instants: BTreeMap::new(),
             not_exported: Vec::new(),
         })
     }

@@ -98,8 +98,8 @@ operation_kinds! {
     ProjectImport = "project_import", FOURTH, Request, AllAndFreeIds;
     /// Dumps one database for a project's export.
     ProjectExport = "project_export", FOURTH, Request, Unprotected;
-    /// Keeps the snapshots of a project's export while the client downloads them.
-    ExportDownload = "export_download", FOURTH, Request, Unprotected;
+    /// Keeps the snapshots of a project's export, or a database's copy, while the client downloads them. The copy has the operation's id.
+    ExportDownload = "export_download", FOURTH, Request, Always;
 
     /// Creates a VM from the images of its disks, or as a clone.
     VmImport = "vm_import", FOURTH, Request, Unprotected;

@@ -36,7 +36,7 @@ impl State {
                 match &self.resources.get(&key).filter(|resource| !resource.is_trashed())?.spec {
                     Spec::Volume(volume) if volume.share.is_some() => SavedKind::Share,
                     Spec::Volume(_) => SavedKind::Volume,
-                    Spec::Database(_) => SavedKind::Database,
+                    Spec::Database(_) if !self.is_export_copy(subject) => SavedKind::Database,
                     Spec::App(_) => {
                         uses = self.stores_of(subject);
                         uses.retain(|used| Some(*used) != self.backup_item_of(subject));

@@ -66,9 +66,20 @@ pub(crate) fn complete(state: &State, draft: &Draft<'_>, spec: Spec) -> Result<S
         let known = state.resources.get(&used);
         let is_usable =
             known.is_some_and(|resource| resource.project.is_none() || resource.project == draft.project);
-        if !is_usable {
+        // A user of an export's copy would prevent its deletion.
+        if !is_usable || state.is_export_copy(Subject::Resource(used)) {
             return Err(Rejection::NotFound { subject: Subject::Resource(used) });
         }
+    }
+
+    // No quota limits an export's copy, so it must not grow.
+    let subject = Subject::Resource(ResourceKey { kind: spec.kind(), id: draft.id });
+    if let Spec::Database(asked) = &spec
+        && let Some(Spec::Database(before)) = draft.before
+        && (asked.resources != before.resources || asked.members != before.members)
+        && state.is_export_copy(subject)
+    {
+        return Err(Rejection::InUse { subject, by: crate::titles::titled("operation", &draft.id).into() });
     }
 
     bridged::check_user(state, &spec)?;
@@ -221,10 +232,10 @@ impl State {
         self.tenancy.resource_quotas.get(&(project, kind)).copied().unwrap_or(default)
     }
 
-    /// A project's quota usage, excluding the temporary objects of its test restores.
+    /// A project's quota usage, excluding the temporary objects of its test restores and exports.
     pub(crate) fn charged_usage(&self, project: ProjectId) -> Usage {
         let mut usage = self.usage_of(project);
-        for subject in self.proof_objects(project) {
+        for subject in self.temporary_objects(project) {
             let takes = match subject {
                 Subject::Vm(id) => {
                     usage.vms = usage.vms.saturating_sub(1);

@@ -53,13 +53,34 @@ pub struct ExportDownloadStart {
     /// Ids of the snapshots to take over from an interrupted download.
     #[serde(default)]
     pub resumes: Vec<String>,
+    /// A database to copy as it was at an earlier download's `instant`. The copy has the operation's id, and is deleted when that ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<ExportCopy>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExportCopy {
+    /// The database's id or name.
+    pub database: String,
+    pub at: Time,
+}
+
+impl ExportCopy {
+    /// The name of the copy that has this id.
+    pub fn name(id: &str) -> String {
+        format!("exported-{}", id.rsplit('-').next().unwrap_or(id))
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ExportDownload {
     pub operation: Operation,
-    /// Whether all snapshots have been taken.
+    /// Whether all snapshots have been taken, and the copy has its data.
     pub is_ready: bool,
+    /// A whole second. The new snapshots have everything that was written before it. Absent while a server runs release 0.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instant: Option<Time>,
     /// Volumes that were never used or have qcow2 replicas get none.
     pub snapshots: Vec<ExportSnapshot>,
 }

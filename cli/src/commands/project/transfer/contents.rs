@@ -48,9 +48,10 @@ pub fn require_tools(items: &[Item<'_>]) -> Result<()> {
 }
 
 /// Writes the file [`OUTPUT`] in the empty directory `scratch`. `parts` keeps interrupted downloads.
+/// `frozen` is the id of the volume's snapshot, or of the database's copy.
 pub async fn download(
     item: Item<'_>,
-    snapshot: Option<&str>,
+    frozen: Option<&str>,
     scratch: &Path,
     parts: &Path,
     dumps: &Dumps,
@@ -59,7 +60,7 @@ pub async fn download(
     let output = create_private(&scratch.join(OUTPUT)).map_err(|error| CliError::file(scratch, &error))?;
     let raw = scratch.join(RAW);
     if let Item::Volume(volume) | Item::Share(volume) = item {
-        match snapshot {
+        match frozen {
             Some(snapshot) => partial::download(&volume.id, snapshot, parts, &raw, app).await?,
             None => drop(copies::download(app, &volume.id, &raw, create_private).await?),
         }
@@ -81,7 +82,8 @@ pub async fn download(
         Item::Dump(database, inner) => {
             let path = files::reference(&scratch.join(OUTPUT));
             let user = dumps.user.clone();
-            let request = ProjectDump { name: database.id.clone(), database: inner.into(), user, path };
+            let name = frozen.unwrap_or(&database.id).to_owned();
+            let request = ProjectDump { name, database: inner.into(), user, path };
             dumps.download(Request::ProjectExport(request), scratch.join(OUTPUT), app).await
         }
         Item::Package(source) | Item::Built(source) => {

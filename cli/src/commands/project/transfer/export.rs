@@ -1,5 +1,7 @@
 //! `scpctl project export`: writes the directory, or continues one that was interrupted.
 
+mod point;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, DirBuilder, File},
@@ -16,6 +18,7 @@ use scp_client::v1;
 use scp_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use self::point::{DatabaseCopy, Point};
 use super::{
     AUTHORITY, CHECKSUMS, DESCRIPTION, SECRETS, SIGNATURE, UNFINISHED, blocking,
     checksums::{self, Checksums},
@@ -65,6 +68,11 @@ struct Journal {
     /// The ids of the VMs and applications that were running when the export was last started.
     #[serde(default)]
     running: BTreeSet<String>,
+    #[serde(default)]
+    point: Point,
+    /// The copy that is being dumped.
+    #[serde(default)]
+    copy: Option<DatabaseCopy>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -127,6 +135,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     };
 
     // Run every cleanup step even after a failure, and report the first error.
+    directory.delete_copy(app).await;
     let pruned = directory.prune_snapshots(&description.items());
     let ended = directory.journal.snapshots.end(&description.project.id, &downloaded, app).await;
     let removed = dumps.remove_user(&description.project.id, app).await;
@@ -135,6 +144,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         Err(error) => Err(error),
     };
     finished.map_err(|error| args.resumable(error))?;
+    point::report(&description, app);
     report(args, &description, &directory.journal, app)
 }
 
@@ -171,7 +181,7 @@ fn warn_if_running(description: &Description, app: &App) {
         writers(description).filter(|writer| !writer.is_stopped).map(|writer| writer.name).collect();
     if !running.is_empty() {
         app.out.talk(format!(
-            "warning: each file shows its own moment, and lacks later writes. For a final export, stop these first: {}",
+            "warning: the export lacks later writes. For a final export, stop these first: {}",
             running.join(", ")
         ));
     }
@@ -248,6 +258,8 @@ impl Directory {
                     files: BTreeMap::new(),
                     snapshots: Snapshots::default(),
                     running: BTreeSet::new(),
+                    point: Point::default(),
+                    copy: None,
                 }
             }
         };
@@ -317,6 +329,7 @@ impl Directory {
             ));
             files.for_each(|written| written.version.clear());
             journal.snapshots.forget_all(&parts);
+            journal.point = Point::default();
         } else if let Some(oldest) = files.map(|file| file.taken_at.0).chain(journal.snapshots.oldest()).min()
         {
             app.out.talk(format!(
@@ -349,15 +362,18 @@ impl Directory {
     async fn download_all(&mut self, description: &Description, dumps: &Dumps, app: &App) -> Result<()> {
         let items = description.items();
         let project = &description.project.id;
+        self.delete_copy(app).await;
         self.remove_obsolete(&items)?;
         self.prune_snapshots(&items)?;
 
         let lost = self.journal.snapshots.lost(project, app).await?;
         self.forget_snapshots(&lost, &items)?;
+        self.review_point(description, app).await?;
 
         let missing = self.missing(&items);
-        self.journal.snapshots.request(project, &missing, app).await?;
+        let instant = self.journal.snapshots.request(project, &missing, app).await?;
         self.save_journal()?;
+        self.fix_point(description, instant, app).await?;
 
         let renewals = partial::renew(project, self.journal.snapshots.operation.clone(), app);
         tokio::select! {
@@ -463,16 +479,20 @@ impl Directory {
     }
 
     async fn download(&mut self, item: Item<'_>, dumps: &Dumps, app: &App) -> Result<()> {
+        let copy = self.copy_for(item, app).await?;
         let scratch = self.scratch()?;
         let parts = self.parts()?;
         let out = app.out;
-        let snapshot = self.journal.snapshots.of(item).cloned();
-        let taken_at = match &snapshot {
-            Some(snapshot) => snapshot.taken_at,
-            None => v1::Time(Timestamp(now_ms())),
-        };
-        let snapshot = snapshot.as_ref().map(|snapshot| snapshot.id.as_str());
-        contents::download(item, snapshot, &scratch, &parts, dumps, app).await?;
+
+        let snapshot = self.journal.snapshots.of(item);
+        let frozen = snapshot.map(|snapshot| snapshot.id.as_str()).or(copy.as_deref());
+        let instant = frozen.and(self.journal.point.instant_of(item));
+        let taken_at =
+            instant.or(snapshot.map(|snapshot| snapshot.taken_at)).unwrap_or(v1::Time(Timestamp(now_ms())));
+        tokio::select! {
+            downloaded = contents::download(item, frozen, &scratch, &parts, dumps, app) => downloaded?,
+            ended = partial::renew(&self.journal.project, copy.clone(), app) => ended?,
+        }
 
         let output = scratch.join(contents::OUTPUT);
         let failed = |error: io::Error| CliError::file(&output, &error);
@@ -500,6 +520,7 @@ impl Directory {
     ) -> Result<()> {
         let files = &self.journal.files;
         description.taken_at = files.iter().map(|(path, file)| (path.clone(), file.taken_at)).collect();
+        description.instants = self.journal.point.instants(description);
 
         let mut list: Checksums =
             files.iter().map(|(path, file)| (path.clone(), file.sha256.clone())).collect();

@@ -9,11 +9,12 @@
 //!
 //! # Guarantees
 //! - An export is signed only when every file is complete and durable. Until then it has the directory `unfinished`.
+//! - A running application's release, settings, files and databases are of one instant, or a warning names the application.
 //! - What an export or an import leaves out is named in its output.
 //! - An import creates nothing before the whole export is verified, and changes no object that it did not create.
 //!
 //! # Caveats
-//! - Files are read at different times. An export of a running project is not one snapshot.
+//! - Each VM, and each volume or database without an application, has a time of its own.
 //! - A repeated export starts an interrupted dump or package again, and so a volume without a snapshot.
 
 pub(in crate::commands) mod checksums;

@@ -25,7 +25,7 @@ use crate::{
 /// Interval at which progress is saved. A killed command loses this much of its download.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of the request that ends the export's operation. If the request fails, the operation expires on its own.
-const END_TIMEOUT: Duration = Duration::from_secs(10);
+pub const END_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which the export operation's lease is renewed. It is far shorter than the lease, so that a
 /// cancellation is noticed soon.
 const RENEW_INTERVAL: Duration = Duration::from_secs(30);
@@ -82,6 +82,9 @@ pub struct Snapshots {
     /// The id of the operation that owns the snapshots.
     pub operation: Option<String>,
     taken: Vec<v1::ExportSnapshot>,
+    /// The ids of the shares whose snapshots belong to the applications' instant, so that newer ones cannot replace them.
+    #[serde(default)]
+    pub pinned: BTreeSet<String>,
 }
 
 fn volume_of(item: Item<'_>) -> Option<&v1::Resource<v1::Volume>> {
@@ -138,13 +141,19 @@ impl Snapshots {
     }
 
     /// Starts the operation that owns the export's snapshots. It adopts those left by an interrupted export.
-    /// Waits until it has taken snapshots of the remaining volumes.
-    pub async fn request(&mut self, project: &str, missing: &[Item<'_>], app: &App) -> Result<()> {
+    /// Waits until it has taken snapshots of the remaining volumes, and returns their instant.
+    pub async fn request(
+        &mut self,
+        project: &str,
+        missing: &[Item<'_>],
+        app: &App,
+    ) -> Result<Option<v1::Time>> {
         let volumes =
             missing.iter().filter(|item| self.of(**item).is_none()).filter_map(|item| volume_of(*item));
         let request = v1::ExportDownloadStart {
             volumes: volumes.map(|volume| volume.id.clone()).collect(),
             resumes: self.taken.iter().map(|snapshot| snapshot.id.clone()).collect(),
+            copy: None,
         };
 
         let client = app.slow_client().await?;
@@ -152,23 +161,13 @@ impl Snapshots {
             Ok(operation) => operation.id,
             Err(error) if app.global.stale => {
                 app.out.talk(format!("warning: no snapshot is taken, so downloads cannot resume: {error}"));
-                return Ok(());
+                return Ok(None);
             }
             Err(error) => return Err(error.into()),
         };
 
         let interrupted = self.operation.replace(id.clone());
-        let mut last_pause = None;
-        let download = loop {
-            let pause = READY_POLL.after(last_pause);
-            last_pause = Some(pause);
-            sleep(pause).await;
-
-            let download = require_running(client.renew_export_download(project, &id).await?)?;
-            if download.is_ready {
-                break download;
-            }
-        };
+        let download = require_running(until_ready(project, &id, app).await?)?;
 
         for note in download.operation.report.notes {
             app.out.talk(note);
@@ -181,7 +180,7 @@ impl Snapshots {
             let _ = timeout(END_TIMEOUT, client.cancel_operation(&id)).await;
         }
 
-        Ok(())
+        Ok(download.instant)
     }
 
     /// Fails if the operation was cancelled, which has removed its snapshots.
@@ -217,7 +216,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Forgets all snapshots except partly downloaded ones, so that a resumed export takes fresh snapshots
+    /// Forgets all snapshots except partly downloaded and pinned ones, so that a resumed export takes fresh snapshots
     /// wherever that loses no progress.
     pub fn prune(&mut self, missing: &[Item<'_>], dir: &Path) {
         let missing: BTreeSet<&String> =
@@ -226,14 +225,31 @@ impl Snapshots {
             let is_started =
                 |volume: &String| path(dir, &[&snapshot.id, volume]).with_extension(CURSOR).exists();
             let is_unfinished = snapshot.volumes.iter().any(|volume| missing.contains(volume));
-            is_unfinished && snapshot.volumes.iter().any(is_started)
+            let is_pinned = snapshot.volumes.iter().any(|volume| self.pinned.contains(volume));
+            is_unfinished && (is_pinned || snapshot.volumes.iter().any(is_started))
         };
         self.taken.retain(is_needed);
     }
 }
 
+/// Waits until a download is ready, or has ended.
+pub async fn until_ready(project: &str, id: &str, app: &App) -> Result<v1::ExportDownload> {
+    let client = app.slow_client().await?;
+    let mut last_pause = None;
+    loop {
+        let pause = READY_POLL.after(last_pause);
+        last_pause = Some(pause);
+        sleep(pause).await;
+
+        let download = client.renew_export_download(project, id).await?;
+        if download.is_ready || download.operation.phase != v1::OperationPhase::Running {
+            return Ok(download);
+        }
+    }
+}
+
 /// Fails if the download's operation has ended.
-fn require_running(download: v1::ExportDownload) -> Result<v1::ExportDownload> {
+pub fn require_running(download: v1::ExportDownload) -> Result<v1::ExportDownload> {
     if download.operation.phase == v1::OperationPhase::Running {
         return Ok(download);
     }

@@ -103,7 +103,11 @@ impl Change<'_> {
         if is_covered { Ok(()) } else { declared }
     }
 
-    fn without_quota(&mut self, id: ProjectId, create: impl FnOnce(&mut Self) -> Verdict) -> Verdict {
+    pub(in crate::apply) fn without_quota(
+        &mut self,
+        id: ProjectId,
+        create: impl FnOnce(&mut Self) -> Verdict,
+    ) -> Verdict {
         let mut project = self.state.known_project(id)?.clone();
         let tenancy = &mut self.state.tenancy;
         let unlimited = u64::MAX;

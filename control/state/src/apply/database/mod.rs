@@ -185,7 +185,10 @@ impl Change<'_> {
     pub(super) fn begin_database(&mut self, id: ResourceId) {
         let source = self.state.spec_of::<Database>(id).and_then(|database| database.from.as_ref());
         let is_restoring = source.is_some_and(|source| self.state.is_fetching(source.of))
-            || self.state.operations.database_restore(id).is_some();
+            || self.state.operations.database_restore(id).is_some()
+            || source.is_some()
+                && self.state.level >= Level::FIFTH
+                && self.state.operations.download_of(id).is_some();
         self.state.storage.databases.insert(id, DatabaseStatus { is_restoring, ..DatabaseStatus::default() });
     }
 

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use scp_model::{
-    EventKind, Rejection, Subject,
+    EventKind, ProjectId, Rejection, Subject,
     command::{Amend, SetProtection},
+    operation::OperationKind,
     resource::label::LabelChanges,
 };
 
@@ -28,6 +29,12 @@ impl Effect for Amend {
     }
 }
 
+/// The project whose export this amendment is a step of. A download's only step creates a database's copy.
+fn exported_project(amendment: &Amend, change: &Change<'_>) -> Option<ProjectId> {
+    let work = &change.state.operations.get(amendment.fence?.operation)?.work;
+    if work.is(OperationKind::ExportDownload) { work.project() } else { None }
+}
+
 fn amend(amendment: &Amend, change: &mut Change<'_>) -> Verdict {
     let command = amendment.command.as_ref();
     if command.is_some_and(|command| audit::subject_of(command) != amendment.subject) {
@@ -46,9 +53,12 @@ fn amend(amendment: &Amend, change: &mut Change<'_>) -> Verdict {
     let is_there = change.state.name_of(amendment.subject).is_some();
     change.whole(|change| {
         if let Some(command) = command {
-            match &amendment.restores {
-                Some(restoration) => change.recreate(amendment, command, restoration)?,
-                None => effect(command).apply(change)?,
+            if let Some(restoration) = &amendment.restores {
+                change.recreate(amendment, command, restoration)?;
+            } else if let Some(project) = exported_project(amendment, change) {
+                change.without_quota(project, |change| effect(command).apply(change))?;
+            } else {
+                effect(command).apply(change)?;
             }
             // This repeats an earlier creation. Leave the object's labels alone, because they may have
             // changed since.

@@ -200,7 +200,7 @@ impl State {
             }
         } else if let Some(project) = project {
             let temporary =
-                self.proof_objects(project).filter(|object| object.kind() == kind.word()).count() as u64;
+                self.temporary_objects(project).filter(|object| object.kind() == kind.word()).count() as u64;
             let limit = self.quota_of(project, kind);
             let used = self.count_of(project, kind).saturating_sub(temporary);
             self.known_project(project)?;

@@ -225,6 +225,7 @@ impl<'a> Round<'a> {
             tpm_key,
             cpu,
             variables_key,
+            generation_id: self.state.generation_id(vm),
         })
     }
 

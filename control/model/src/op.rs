@@ -11,6 +11,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::{
     Digest, DiskId, Epoch, ImageId, Level, Name, NodeId, ProjectId, ResourceId, Resources, Timestamp, Unit,
@@ -186,6 +187,9 @@ pub struct VmDevices {
     /// The key of the UEFI variables in the state. With one, the node keeps their file in memory.
     #[serde(default, with = "crate::Since::<5>")]
     pub variables_key: Option<KeyName>,
+    /// The VM generation ID, by whose change a guest notices that its disks have gone back in time.
+    #[serde(default, with = "crate::Since::<5>")]
+    pub generation_id: Option<Uuid>,
 }
 
 impl VmDevices {

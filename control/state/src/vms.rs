@@ -1,11 +1,13 @@
 //! Queries on the VMs of a project and of a server group.
 
 use scp_model::{
-    Epoch, Name, NodeId, ProjectId, Subject, Unit, VmId,
+    Epoch, Level, Name, NodeId, ProjectId, Subject, Unit, VmId,
     image::Firmware,
     resource::{Of, Resource},
     vm::{Vm, VmSpec, control::ServerGroup},
 };
+use sha2::{Digest as _, Sha256};
+use uuid::Uuid;
 
 use crate::{NameScope, State};
 
@@ -14,6 +16,37 @@ impl State {
     pub fn firmware_of(&self, spec: &VmSpec) -> Firmware {
         let is_uefi = spec.base_image().is_some_and(|image| self.compute.uefi_images.contains(&image));
         spec.hardware.firmware.unwrap_or(if is_uefi { Firmware::Uefi } else { Firmware::Bios })
+    }
+
+    /// The generation ID with which the guest starts. It changes when the VM gets a disk with replaced contents.
+    ///
+    /// Other changes leave it alone, because a domain controller then resynchronises. Below level 5 there is none,
+    /// as the state records no replacements.
+    pub fn generation_id(&self, vm: &Vm) -> Option<Uuid> {
+        if self.level < Level::FIFTH {
+            return None;
+        }
+
+        let mut hash = Sha256::new();
+        hash.update(vm.id.0.as_bytes());
+
+        // An ephemeral disk is new in each placement, and keeps its contents when it becomes a volume.
+        match self.root_of(vm.id) {
+            Some(root) => match self.storage.volumes.get(&root).and_then(|status| status.began_as) {
+                Some(file) => hash.update(file.epoch.0.to_be_bytes()),
+                None => hash.update(root.0.as_bytes()),
+            },
+            None => hash.update(vm.placement?.epoch.0.to_be_bytes()),
+        }
+
+        for (volume, _) in self.volumes_of(vm.id) {
+            if let Some(replaced) = self.storage.volumes.get(&volume.id).and_then(|status| status.replaced) {
+                hash.update(replaced.index.to_be_bytes());
+                hash.update(replaced.at.0.to_be_bytes());
+            }
+        }
+
+        Uuid::from_slice(&hash.finalize()[..16]).ok()
     }
 
     /// The placement epoch under which this node may report the VM's UEFI variables and TPM state. A

@@ -18,6 +18,8 @@
 //!   QEMU's user-mode network: outbound connections work, and the console is the only way in.
 //! - **UEFI** only where the image or the [`hardware`] profile needs it: libvirt picks the firmware. Secure Boot is off by
 //!   default, because it would reject an owner's own builds.
+//! - **The generation ID** is the city's. libvirt replaces one only for its own snapshots and saved memory, which are not used.
+//!   It refuses a migration that changes the ID, but a guest migrates with the XML that it runs with.
 //! - **pvpanic**: the guest's kernel reports a panic, so a crash does not look like a hang.
 //! - **A channel for the guest agent**, which freezes file systems for snapshots. Its controller has a fixed slot on the root
 //!   bus, so the disks and cards of VMs from earlier releases keep their PCI addresses.
@@ -98,6 +100,7 @@ pub fn definition_digest(order: &EnsureVm) -> Digest {
     order.is_paused = false;
     order.devices.stores = Default::default();
     order.devices.cpu = None;
+    order.devices.generation_id = None;
 
     let payload = scp_codec::to_payload(&order).expect("an order is plain data and always encodes");
     Digest(Sha256::digest(payload).into())
@@ -132,6 +135,9 @@ pub fn build(order: &EnsureVm, record: &Record, paths: Paths<'_>, server: Server
 fn identity(xml: &mut Xml, order: &EnsureVm, record: &Record) -> io::Result<()> {
     text(xml, "name", &[], &domain_name(order.vm))?;
     text(xml, "uuid", &[], &order.vm.to_string())?;
+    if let Some(id) = order.devices.generation_id {
+        text(xml, "genid", &[], &id.to_string())?;
+    }
     text(xml, "title", &[], order.name.as_str())?;
 
     node(xml, "metadata", &[], |xml| {
@@ -454,6 +460,7 @@ pub(crate) mod tests {
             order.root = Root::Volume(disk(0xd15c));
             order.volumes = vec![disk(0xda7a)];
             order.firmware = Firmware::Uefi;
+            order.devices.generation_id = Some(uuid::Uuid::from_u128(0x1d));
         }
 
         build(&order, &record(), paths, server)
@@ -474,6 +481,7 @@ pub(crate) mod tests {
     fn generation_reboots_and_epoch_are_not_part_of_the_definition() {
         let (mut changed, digest) = (order(), definition_digest(&order()));
         (changed.generation, changed.reboots, changed.epoch) = (9, 9, Epoch(99));
+        changed.devices.generation_id = Some(uuid::Uuid::from_u128(1));
         assert_eq!(definition_digest(&changed), digest);
         changed.resources.vcpus += 1;
         assert_ne!(definition_digest(&changed), digest);

@@ -180,6 +180,17 @@ pub struct VolumeStatus {
     /// The next VM with a TPM that boots from this volume takes these stores over.
     #[serde(default, with = "Since::<5>")]
     pub kept_firmware: Option<Box<KeptFirmware>>,
+    /// The last revert, rebuild or restore. The generation ID of the volume's VM depends on it.
+    #[serde(default, with = "Since::<5>")]
+    pub replaced: Option<Replacement>,
+}
+
+/// Identifies one replacement of a volume's contents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replacement {
+    pub index: u64,
+    /// A city that is rebuilt from a backup repeats Raft indexes, but at later times.
+    pub at: Timestamp,
 }
 
 impl Default for VolumeStatus {
@@ -202,6 +213,7 @@ impl Default for VolumeStatus {
             revert_fault: None,
             former_image: None,
             kept_firmware: None,
+            replaced: None,
         }
     }
 }

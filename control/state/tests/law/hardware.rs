@@ -112,6 +112,24 @@ fn a_tpm_is_restored_only_while_its_guest_is_off_and_a_late_report_does_not_undo
     assert_eq!(after(world, "a", late), b"saved");
 }
 
+#[test]
+fn a_generation_id_follows_a_vm_to_another_server_and_changes_with_a_rebuild() {
+    let world = &mut city(WEB);
+    ok(world, "update-node a protocol=4\n update-node b protocol=4\n raise-level");
+    ok(world, "update-node a protocol=5\n update-node b protocol=5\n raise-level");
+    let generation_id = |world: &mut World| {
+        let vm = web(world);
+        world.state.generation_id(&vm).expect("level 5 has IDs")
+    };
+
+    let first = generation_id(world);
+    ok(world, "drain a\n evacuate web\n report a gone web\n bind web b");
+    assert_eq!(generation_id(world), first);
+
+    ok(world, "report b running web\n control web rebuild debian");
+    assert_ne!(generation_id(world), first);
+}
+
 /// A city at level 5 whose VM `web` boots from the existing volume `system`, and has written to its TPM.
 fn booted_from(volume: &str) -> World {
     let levels = "update-node a protocol=4\n update-node b protocol=4\n raise-level

@@ -121,6 +121,33 @@ fn a_revert_keeps_the_replicas_and_only_its_own_head_ends_it() {
 }
 
 #[test]
+fn a_generation_id_changes_with_each_completed_revert() {
+    let mut world = with_snapshot();
+    let generation_id = |world: &World| {
+        let vm = world.state.compute.vms.values().next().expect("the city has a VM");
+        world.state.generation_id(vm)
+    };
+    assert_eq!(generation_id(&world), None);
+
+    ok(&mut world, "update-node a protocol=5\n update-node b protocol=5\n raise-level");
+    let first = generation_id(&world).expect("level 5 has IDs");
+    ok(&mut world, "report a running web\n stop web\n report a stopped web");
+    revert(&mut world, "monday").unwrap();
+    ok(&mut world, "report a head-gone web\n instant monday web full");
+    assert_eq!(generation_id(&world), Some(first), "a cancelled revert writes nothing");
+
+    let mut seen = std::collections::BTreeSet::from([first]);
+    for _ in 0..2 {
+        ok(&mut world, "report a head-gone web");
+        revert(&mut world, "monday").unwrap();
+        ok(&mut world, "report a head-gone web\n instant monday web checked");
+        let head = head(&world);
+        report(&mut world, SnapshotReport::Reverted { head });
+        assert!(seen.insert(generation_id(&world).unwrap()));
+    }
+}
+
+#[test]
 fn a_deleted_volume_stays_hidden_until_its_last_snapshot_is_deleted() {
     for deletion in ["trash vm web\n report a gone web\n purge vm web", "delete-vm web\n report a gone web"] {
         let mut world = with_snapshot();

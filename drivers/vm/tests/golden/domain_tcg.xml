@@ -1,6 +1,7 @@
 <domain type="qemu" xmlns:qemu="http://libvirt.org/schemas/domain/qemu/1.0">
   <name>scp-00000000-0000-0000-0000-000000005eed</name>
   <uuid>00000000-0000-0000-0000-000000005eed</uuid>
+  <genid>00000000-0000-0000-0000-00000000001d</genid>
   <title>web-1</title>
   <metadata>
     <scp:vm xmlns:scp="urn:scp:vm:1" id="00000000-0000-0000-0000-000000005eed" epoch="42" generation="3" reboots="1" power="running" definition="a604d6ee55354be4a9ed97fc3954477af6111cb69c3aa97ca41084ab4f8601aa" started_at="1700000000000"/>

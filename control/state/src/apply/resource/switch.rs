@@ -303,6 +303,9 @@ impl Change<'_> {
             ..new
         })?;
         self.open_store(store.key());
+        if store.present.kind == Kind::Volume {
+            self.record_replacement(store.with);
+        }
 
         if let Some(vm) = vm.and_then(|vm| self.state.compute.vms.get_mut(&vm)) {
             let slots = vm.control.disk_slots.iter_mut().flatten();

@@ -45,6 +45,7 @@ impl Effect for AcceptReplica {
         let status = change.state.storage.volumes.get_mut(&self.volume).expect("the volume was found above");
         status.replicas.get_mut(&self.node).expect("the replica was found above").accepted =
             Some(change.index);
+        change.record_replacement(self.volume);
         change.event(subject, project, EventKind::ReplicaAccepted { node: self.node });
         Ok(())
     }

@@ -128,6 +128,7 @@ impl Change<'_> {
         self.status(id, |status| (status.mark, status.opened_as) = (Mark::EMPTY, None));
         self.status(id, |status| (status.fill, status.restored_mib) = (None, None));
         self.forget_snapshots(id);
+        self.record_replacement(id);
     }
 
     fn drop_contents(&mut self, id: ResourceId) {

@@ -14,10 +14,10 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    EventKind, ImageId, NodeId, ResourceId, Unit, message,
+    EventKind, ImageId, Level, NodeId, ResourceId, Unit, message,
     resource::Resource,
     volume::{
-        Contents, Flattening, Volume, VolumeStatus,
+        Contents, Flattening, Replacement, Volume, VolumeStatus,
         snapshot::{Revert, RevertFault, SnapshotReport},
     },
 };
@@ -32,6 +32,14 @@ impl Change<'_> {
     /// configuration is unchanged.
     fn revert_status(&mut self, volume: ResourceId) -> &mut VolumeStatus {
         self.state.storage.volumes.get_mut(&volume).expect("a volume that is reverted is known")
+    }
+
+    /// Records that the volume's contents do not continue those that its guest last saw.
+    pub(in crate::apply) fn record_replacement(&mut self, volume: ResourceId) {
+        if self.state.level >= Level::FIFTH {
+            let replacement = Replacement { index: self.index, at: self.state.time };
+            self.revert_status(volume).replaced = Some(replacement);
+        }
     }
 
     /// Starts a revert of the volume. `id` names one of the volume's own snapshots, or its image.
@@ -120,7 +128,8 @@ impl Change<'_> {
         match *report {
             SnapshotReport::RevertChecked { .. } => self.mark_checked(volume),
             SnapshotReport::Reverted { .. } if self.state.is_committed(revert) => {
-                self.set_revert(volume, None, None)
+                self.record_replacement(volume);
+                self.set_revert(volume, None, None);
             }
             SnapshotReport::RevertFailed { fault, .. } if revert.is_checked => {
                 self.revert_status(volume).revert_fault = Some(fault)

@@ -1,6 +1,9 @@
-//! The time zones of cron jobs.
+//! The time zones of cron jobs and of guests' clocks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use scp_model::{
@@ -9,6 +12,7 @@ use scp_model::{
         CronJob,
         cron::{Offsets, split_zone},
     },
+    vm::hardware::ZoneName,
 };
 
 use crate::texts;
@@ -17,7 +21,20 @@ use crate::texts;
 pub fn checked(name: &str) -> Result<String, Text> {
     let zone = TimeZoneDatabase::bundled().get(name).ok();
     let usual_name = zone.and_then(|zone| zone.iana_name().map(str::to_owned));
-    usual_name.ok_or_else(|| texts::not_time_zone(&format!("{name:?}")).colon(&"timedatectl list-timezones"))
+    usual_name.ok_or_else(|| unknown(name))
+}
+
+/// The zone for a guest's clock. QEMU reads the server's files, and takes a zone that is missing there for UTC.
+pub fn of_guest(name: &str) -> Result<ZoneName, Text> {
+    let usual_name = checked(name)?;
+    if !Path::new("/usr/share/zoneinfo").join(&usual_name).is_file() {
+        return Err(unknown(name));
+    }
+    ZoneName::try_from(usual_name).map_err(|_| unknown(name))
+}
+
+fn unknown(name: &str) -> Text {
+    texts::not_time_zone(&format!("{name:?}")).colon(&"timedatectl list-timezones")
 }
 
 /// The present offsets of the jobs' zones, by name.

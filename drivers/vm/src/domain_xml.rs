@@ -156,12 +156,13 @@ fn machine(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) ->
     hardware::os(xml, order, &paths.console_socket.with_extension(crate::firmware::IN_MEMORY))?;
     cpu::model(xml, order, server.accelerator)?;
 
-    let offset = match order.devices.hardware.clock {
-        Clock::Utc => "utc",
-        Clock::Local => "localtime",
+    let offset = match &order.devices.hardware.clock {
+        Clock::Utc => vec![("offset", "utc")],
+        Clock::Local => vec![("offset", "localtime")],
+        Clock::Zone(zone) => vec![("offset", "timezone"), ("timezone", zone.as_str())],
     };
 
-    node(xml, "clock", &[("offset", offset)], |xml| {
+    node(xml, "clock", &offset, |xml| {
         leaf(xml, "timer", &[("name", "rtc"), ("tickpolicy", "catchup")])?;
         leaf(xml, "timer", &[("name", "pit"), ("tickpolicy", "delay")])?;
         if hyperv::is_wanted(order) {
@@ -460,6 +461,8 @@ pub(crate) mod tests {
             order.root = Root::Volume(disk(0xd15c));
             order.volumes = vec![disk(0xda7a)];
             order.firmware = Firmware::Uefi;
+            order.devices.hardware.clock =
+                Clock::Zone("Europe/Madrid".to_owned().try_into().expect("a zone"));
             order.devices.generation_id = Some(uuid::Uuid::from_u128(0x1d));
         }
 

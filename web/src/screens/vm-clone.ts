@@ -25,7 +25,8 @@ async function likeness(vm: Vm): Promise<Omit<Api["VmCreate"], "name">> {
     security_groups: it.security_groups.map(({ id }) => id),
   }));
   const { firmware, disk_bus, nic_model, clock, secure_boot, tpm } = vm.hardware ?? {};
-  const hardware = { firmware, disk_bus, nic_model, clock, secure_boot, tpm };
+  const time_zone = clock === "local" ? (vm.hardware?.time_zone ?? "") : undefined;
+  const hardware = { firmware, disk_bus, nic_model, clock, time_zone, secure_boot, tpm };
   return { project, image: "", flavor: vm.flavor, zone: vm.zone, power: "stopped", ports, hardware };
 }
 

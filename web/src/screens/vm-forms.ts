@@ -27,7 +27,7 @@ import { t } from "../i18n";
 import { mib } from "../i18n/format";
 import { allowOption, fitsAllowOption, readRules, rulesField } from "./firewall-rules";
 import { cloneVm, snapshotName } from "./vm-clone";
-import { advancedHardware, cdFields, hardwareChange, hardwareFields, hardwareOptions } from "./vm-hardware";
+import { advancedHardware, cdFields, hardwareChange, hardwareFields, hardwareOptions, withZone } from "./vm-hardware";
 
 type Vm = Api["Vm"];
 export const VMS: Place = { path: "vms", noun: "vm" };
@@ -264,7 +264,7 @@ const changeHardware = (vm: Vm) =>
     read: pathOf(VMS, vm),
     fields: (now) => hardwareFields(now.hardware),
     command: (hardware) => on("vm hardware", vm, hardwareOptions(hardware)),
-    requests: (hardware) => change(vm, { hardware }),
+    requests: (hardware) => change(vm, { hardware: withZone(hardware) }),
   });
 
 const changeCd = (vm: Vm) =>

@@ -13,20 +13,19 @@ const named = (...values: string[]) => values.map((value) => ({ value, text: NAM
 
 /** The part of the hardware that forms edit. An empty firmware is that of the image. */
 export type Profile = typeof DEFAULTS;
+type Zoned = Profile & Pick<Hardware, "time_zone">;
 
 /** Without `now`, for a new VM. */
-export function hardwareFields(now?: Profile) {
+export function hardwareFields(now?: Zoned) {
   const firmware = selectField(t("Firmware"), named("bios", "uefi"), now?.firmware);
   const withoutDrivers = t("For a guest without virtio drivers: SATA and e1000e.");
-  const clocks = [
-    { value: "utc", text: "UTC" },
-    { value: "local", text: t("Local time") },
-  ];
+  const zones = new Set([...(now?.time_zone ? [now.time_zone] : []), ...Intl.supportedValuesOf("timeZone")]);
+  const clocks = [{ value: "utc", text: "UTC" }, { value: "local", text: t("Local time") }, ...named(...zones)];
   return {
     firmware: now?.firmware ? firmware : orNone(firmware, t("Default")),
     disk_bus: { ...selectField(t("Disk bus"), named("virtio", "sata"), now?.disk_bus), hint: withoutDrivers },
     nic_model: selectField(t("Network card"), named("virtio", "e1000e"), now?.nic_model),
-    clock: selectField(t("Hardware clock"), clocks, now?.clock),
+    clock: selectField(t("Hardware clock"), clocks, now?.time_zone ?? now?.clock),
     secure_boot: switchField("Secure Boot", now?.secure_boot),
     tpm: switchField("TPM 2.0", now?.tpm),
   };
@@ -46,17 +45,23 @@ const DEFAULTS = {
   tpm: false,
 };
 
+/** Forms and scpctl take a time zone as the clock, but the API has a field for it. */
+export function withZone(change: Change): Change {
+  const { clock, ...others } = change;
+  return !clock || ["utc", "local"].includes(clock) ? change : { ...others, time_zone: clock };
+}
+
 /** What differs from the hardware that the VM has now, or from the defaults. */
 export function hardwareChange(values: Values<keyof Profile>, now?: Profile): Change {
   const before = now ?? DEFAULTS;
   const keys = Object.keys(DEFAULTS) as (keyof Profile)[];
   const wanted = keys.map((key) => [key, typeof before[key] === "boolean" ? values[key] !== "" : values[key]] as const);
-  return Object.fromEntries(wanted.filter(([key, value]) => value !== before[key]));
+  return withZone(Object.fromEntries(wanted.filter(([key, value]) => value !== before[key])));
 }
 
 export const hardwareOptions = (change: Change): Words =>
   Object.entries(change).map(([key, value]) => {
-    const name = `--${key.replace("_", "-")}`;
+    const name = key === "time_zone" ? "--clock" : `--${key.replace("_", "-")}`;
     return typeof value === "boolean" ? `${name}=${value ? "on" : "off"}` : option(name, value);
   });
 
@@ -77,13 +82,13 @@ export const cdFields = (project: string, now?: Hardware) => ({
   },
 });
 
-export const hardwareSummary = (it: Profile) =>
+export const hardwareSummary = (it: Zoned) =>
   [
     NAMES[it.firmware],
     it.secure_boot && "Secure Boot",
     it.tpm && "TPM 2.0",
     ...new Set([NAMES[it.disk_bus], NAMES[it.nic_model]]),
-    it.clock === "local" && t("Local time"),
+    it.clock === "local" && (it.time_zone ?? t("Local time")),
   ]
     .filter(Boolean)
     .join(" · ");

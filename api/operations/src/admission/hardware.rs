@@ -2,21 +2,23 @@
 
 use scp_api_core::invalid::{Invalid, Unusable};
 use scp_client::v1;
+use scp_formats::time_zone;
 use scp_model::{
     ProjectId,
     image::Firmware,
-    vm::hardware::{BootDevice, CdDrive, Clock, DiskBus, HardwareChange, NicModel},
+    vm::hardware::{BootDevice, CdDrive, Clock, DiskBus, Hardware, HardwareChange, NicModel},
 };
 use scp_state::State;
 
-/// Applies a hardware change. `drive` is the VM's current CD drive.
+/// Reads a change of the `current` hardware.
 pub fn change(
     state: &State,
     project: ProjectId,
-    drive: CdDrive,
+    current: Hardware,
     body: &v1::HardwareChange,
     invalid: &mut Invalid,
 ) -> HardwareChange {
+    let drive = current.cd_drive;
     let cd_drive = match (body.cd_drive, body.cdrom.as_deref()) {
         (Some(false), None | Some("")) => Some(CdDrive::Absent),
         (Some(false), Some(_)) => {
@@ -53,11 +55,27 @@ pub fn change(
         }),
         has_secure_boot: body.secure_boot,
         has_tpm: body.tpm,
-        clock: body.clock.map(|clock| match clock {
-            v1::GuestClock::Utc => Clock::Utc,
-            v1::GuestClock::Local => Clock::Local,
-        }),
+        clock: clock(state, current.clock, body, invalid),
         cd_drive,
         boot: boot.or((cd_drive == Some(CdDrive::Absent)).then_some(BootDevice::Disk)),
+    }
+}
+
+fn clock(state: &State, current: Clock, body: &v1::HardwareChange, invalid: &mut Invalid) -> Option<Clock> {
+    match (body.clock, body.time_zone.as_deref()) {
+        (None, None) => None,
+        (Some(v1::GuestClock::Utc), None) => Some(Clock::Utc),
+        (Some(v1::GuestClock::Utc), Some(_)) => {
+            invalid.add("hardware.time_zone", "needs the clock local");
+            None
+        }
+        // A guest that has a local clock already keeps its time.
+        (Some(v1::GuestClock::Local), None) if current != Clock::Utc => None,
+        (Some(v1::GuestClock::Local), None) => match state.region().time_zone {
+            Some(zone) => invalid.take("hardware.clock", time_zone::of_guest(&zone)).map(Clock::Zone),
+            None => Some(Clock::Local),
+        },
+        (_, Some("")) => Some(Clock::Local),
+        (_, Some(zone)) => invalid.take("hardware.time_zone", time_zone::of_guest(zone)).map(Clock::Zone),
     }
 }

@@ -18,11 +18,7 @@ use scp_model::{
     image::Image,
     network::spec::{NewPortId, Port, VmNetwork},
     unit::sandbox::{Power, RestartPolicy},
-    vm::{
-        GuestSetup, SSH_KEYS_MAX, USER_DATA_BYTES_MAX, VmSpec,
-        flavor::Flavor,
-        hardware::{CdDrive, Hardware},
-    },
+    vm::{GuestSetup, SSH_KEYS_MAX, USER_DATA_BYTES_MAX, VmSpec, flavor::Flavor, hardware::Hardware},
     volume::{AttachedVolume, REPLICAS, VmDisk, Volume},
 };
 use scp_state::State;
@@ -94,7 +90,8 @@ fn command_from_request(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -
 
     let parts = project.map(|project| {
         let image = base_image(&call.state, project, &body, boot.map(|boot| boot.spec), &mut invalid);
-        let change = hardware::change(&call.state, project, CdDrive::Absent, &body.hardware, &mut invalid);
+        let change =
+            hardware::change(&call.state, project, Hardware::default(), &body.hardware, &mut invalid);
         let ssh_keys = ssh_keys(&call.state, project, &body.keypairs, &mut invalid);
         ProjectParts { project, image, ssh_keys, hardware: Hardware::default().with(change) }
     });

@@ -94,8 +94,8 @@ pub(crate) async fn change(
         invalid.take("flavor", flavor)
     });
     starts_with(flavor, &mut invalid);
-    let drive = vm.spec.hardware.cd_drive;
-    let hardware = hardware::change(&call.state, vm.spec.project, drive, &body.hardware, &mut invalid);
+    let hardware =
+        hardware::change(&call.state, vm.spec.project, vm.spec.hardware, &body.hardware, &mut invalid);
     let labels = labels::changes(&body.labels, &mut invalid);
     invalid.finish()?;
 

@@ -41,7 +41,11 @@ pub(super) fn hardware(state: &State, vm: &Vm) -> v1::Hardware {
         tpm_encrypted: vm.control.stores.tpm.is_encrypted,
         clock: match hardware.clock {
             Clock::Utc => v1::GuestClock::Utc,
-            Clock::Local => v1::GuestClock::Local,
+            Clock::Local | Clock::Zone(_) => v1::GuestClock::Local,
+        },
+        time_zone: match hardware.clock {
+            Clock::Zone(zone) => Some(zone.into()),
+            Clock::Utc | Clock::Local => None,
         },
         cd_drive: hardware.cd_drive != CdDrive::Absent,
         cdrom: hardware.cd_drive.image().map(|image| image_reference(state, image)),

@@ -24,11 +24,19 @@ pub enum NicModel {
     E1000e,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Clock {
     Utc,
-    #[value(alias = "localtime")]
     Local,
+    Zone(String),
+}
+
+fn clock(text: &str) -> std::result::Result<Clock, scp_model::Text> {
+    match text.to_ascii_lowercase().as_str() {
+        "utc" => Ok(Clock::Utc),
+        "local" | "localtime" => Ok(Clock::Local),
+        _ => scp_formats::time_zone::checked(text).map(Clock::Zone),
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -64,8 +72,8 @@ pub struct Options {
     /// A TPM 2.0
     #[arg(long, value_enum, value_name = "on|off", num_args = 0..=1, default_missing_value = "on", require_equals = true, hide_possible_values = true)]
     pub tpm: Option<Switch>,
-    /// Time of its hardware clock; Windows expects local, which under KVM also enables Hyper-V enlightenments
-    #[arg(long, value_enum)]
+    /// Time of its hardware clock: utc, local (the city's time zone) or a zone such as Europe/Madrid; Windows expects one of the last two
+    #[arg(long, value_parser = clock)]
     pub clock: Option<Clock>,
     /// A CD drive, into which `vm insert` puts ISO images
     #[arg(long, value_enum, value_name = "on|off", num_args = 0..=1, default_missing_value = "on", require_equals = true, hide_possible_values = true)]
@@ -96,10 +104,14 @@ impl Options {
             }),
             secure_boot: self.secure_boot.map(is_on),
             tpm: self.tpm.map(is_on),
-            clock: self.clock.map(|clock| match clock {
+            clock: self.clock.as_ref().map(|clock| match clock {
                 Clock::Utc => v1::GuestClock::Utc,
-                Clock::Local => v1::GuestClock::Local,
+                Clock::Local | Clock::Zone(_) => v1::GuestClock::Local,
             }),
+            time_zone: match &self.clock {
+                Some(Clock::Zone(zone)) => Some(zone.clone()),
+                Some(Clock::Utc | Clock::Local) | None => None,
+            },
             cd_drive: self.cd_drive.map(is_on),
             cdrom: self.cdrom.clone(),
             boot: self.boot.map(|boot| match boot {
@@ -208,9 +220,10 @@ fn all_rows(hardware: &v1::Hardware) -> [(&'static str, String); 8] {
         (true, true) => "on, encrypted",
     };
 
-    let clock = match hardware.clock {
-        v1::GuestClock::Utc => "utc",
-        v1::GuestClock::Local => "local",
+    let clock = match (hardware.clock, &hardware.time_zone) {
+        (v1::GuestClock::Utc, _) => "utc".to_owned(),
+        (v1::GuestClock::Local, None) => "local".to_owned(),
+        (v1::GuestClock::Local, Some(zone)) => format!("local ({zone})"),
     };
 
     let drive = if hardware.cd_drive { "empty" } else { "none" };
@@ -229,7 +242,7 @@ fn all_rows(hardware: &v1::Hardware) -> [(&'static str, String); 8] {
         ("TPM", tpm),
         ("disk bus", disk_bus),
         ("NIC model", nic_model),
-        ("clock", clock),
+        ("clock", &clock),
         ("CD drive", hardware.cdrom.as_ref().map_or(drive, |image| image.name.as_str())),
         ("boot", boot),
     ]

@@ -53,6 +53,47 @@ pub enum Clock {
     Utc,
     /// In the time zone of the VM's server, as Windows expects. Under KVM such a guest also gets Hyper-V enlightenments.
     Local,
+    /// Like `Local`, but in this time zone.
+    Zone(ZoneName),
+}
+
+/// The name of a time zone, padded with zeros so that [`Hardware`] is `Copy`. The longest name has 32 bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct ZoneName([u8; 32]);
+
+impl ZoneName {
+    pub fn as_str(&self) -> &str {
+        std::str::from_utf8(&self.0).expect("a zone's name is ASCII").trim_end_matches('\0')
+    }
+}
+
+impl TryFrom<String> for ZoneName {
+    type Error = &'static str;
+
+    fn try_from(name: String) -> Result<Self, Self::Error> {
+        let mut padded = [0; 32];
+        let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/_+-".contains(&byte));
+        let starts_with_letter = name.starts_with(|first: char| first.is_ascii_alphabetic());
+        if !is_plain || !starts_with_letter || name.len() > padded.len() {
+            return Err("not a time zone");
+        }
+
+        padded[..name.len()].copy_from_slice(name.as_bytes());
+        Ok(Self(padded))
+    }
+}
+
+impl From<ZoneName> for String {
+    fn from(zone: ZoneName) -> Self {
+        zone.as_str().to_owned()
+    }
+}
+
+impl fmt::Debug for ZoneName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ const FEATURES: [&str; 8] = ["relaxed", "vapic", "vpindex", "runtime", "synic", 
 /// Whether the guest gets Hyper-V enlightenments. They are for Windows guests, recognised by their local-time
 /// clock. A guest that release 0.3 started gets none, because a migration must not change its hardware.
 pub(super) fn is_wanted(order: &EnsureVm) -> bool {
-    order.devices.hardware.clock == Clock::Local
+    order.devices.hardware.clock != Clock::Utc
         && matches!(order.devices.cpu, Some(GuestCpu::Pinned { is_emulated: false, .. }))
 }
 

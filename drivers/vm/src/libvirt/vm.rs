@@ -16,7 +16,9 @@
 
 use std::{path::Path, time::Duration};
 
-use scp_model::{Epoch, Fact, VmId, image::Firmware, node::processor::GuestCpu, op::EnsureVm};
+use scp_model::{
+    Epoch, Fact, VmId, image::Firmware, node::processor::GuestCpu, op::EnsureVm, vm::hardware::Clock,
+};
 use tokio::time::Instant;
 
 use super::{
@@ -47,6 +49,8 @@ const RESUME_PAUSE: Duration = Duration::from_millis(100);
 
 /// The directory in which libvirt looks for UEFI firmware.
 const UEFI: &str = "/usr/share/qemu/firmware";
+/// Where QEMU looks for time zones. It takes a missing one for UTC.
+const ZONES: &str = "/usr/share/zoneinfo";
 /// The program with which libvirt creates a TPM.
 const SWTPM_SETUP: &str = "/usr/bin/swtpm_setup";
 
@@ -218,6 +222,12 @@ impl Libvirt {
 
         if order.devices.hardware.has_tpm && !Path::new(SWTPM_SETUP).exists() {
             let why = "this server cannot emulate a TPM; install the emulator there: apt install swtpm-tools";
+            return Err(DriverError::retryable(doing, why));
+        }
+        if let Clock::Zone(zone) = order.devices.hardware.clock
+            && !Path::new(ZONES).join(zone.as_str()).exists()
+        {
+            let why = format!("this server lacks the time zone {}; update its package tzdata", zone.as_str());
             return Err(DriverError::retryable(doing, why));
         }
         if let Some(card) = order.cards.iter().find(|card| taps.iter().all(|tap| tap.port != card.port)) {

@@ -22,7 +22,7 @@
   <cpu mode="maximum" check="none">
     <topology sockets="1" dies="1" cores="2" threads="1"/>
   </cpu>
-  <clock offset="utc">
+  <clock offset="timezone" timezone="Europe/Madrid">
     <timer name="rtc" tickpolicy="catchup"/>
     <timer name="pit" tickpolicy="delay"/>
     <timer name="hpet" present="no"/>

@@ -28,7 +28,7 @@ pub enum NicModel {
 pub enum GuestClock {
     #[default]
     Utc,
-    /// The clock uses the time zone of the VM's server.
+    /// The clock uses the VM's `time_zone`, or else that of its server.
     Local,
 }
 
@@ -53,6 +53,9 @@ pub struct Hardware {
     /// The TPM's state is encrypted with the project's key.
     pub tpm_encrypted: bool,
     pub clock: GuestClock,
+    /// The time zone of a local clock, unless it is the server's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
     pub cd_drive: bool,
     /// The image in the CD drive.
     pub cdrom: Option<Reference>,
@@ -81,6 +84,10 @@ pub struct HardwareChange {
     pub tpm: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<GuestClock>,
+    /// Selects a local clock in this time zone, such as `Europe/Madrid`; the empty string is the server's. A clock
+    /// that becomes local without it gets the city's time zone, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cd_drive: Option<bool>,
     /// Id or name of an ISO image to insert, which adds a drive if there is none. The empty string ejects the CD.

@@ -166,6 +166,8 @@ impl Import<'_> {
             secure_boot: Some(exported.secure_boot),
             tpm: Some(exported.tpm),
             clock: Some(exported.clock),
+            time_zone: (exported.clock == v1::GuestClock::Local)
+                .then(|| exported.time_zone.clone().unwrap_or_default()),
             cd_drive: Some(exported.cd_drive),
             cdrom: cd.map(|image| image.name.clone()),
             boot: Some(exported.boot),

@@ -16,7 +16,7 @@ use scp_model::{
     units::Overcommit,
     vm::{
         VmPhase, VmSpec,
-        hardware::{CdDrive, HardwareChange},
+        hardware::{CdDrive, Clock, HardwareChange},
     },
 };
 use sha2::{Digest as _, Sha256};
@@ -271,13 +271,14 @@ fn quota(text: &str) -> Quota {
     quota
 }
 
-/// Parses `hardware VM tpm=on|off cd=IMAGE`.
+/// Parses `hardware VM tpm=on|off cd=IMAGE clock=ZONE`.
 fn change_hardware(world: &mut World, line: &Line<'_>) -> Command {
     let vm = VmId::from_u128(world.number("vm", line.subject(0)));
     let cd = line.setting("cd").map(|image| ImageId::from_u128(world.number("image", image)));
     let hardware = HardwareChange {
         has_tpm: line.setting("tpm").map(|it| it == "on"),
         cd_drive: cd.map(CdDrive::Loaded),
+        clock: line.setting("clock").map(|zone| Clock::Zone(zone.to_owned().try_into().expect("a zone"))),
         ..HardwareChange::default()
     };
     Command::ChangeVm(Box::new(ChangeVm { vm, name: None, size: None, hardware }))

@@ -17,6 +17,7 @@ node_of_vm() { scpctl vm show "$1" | awk '$1 == "node" { print $2 }'; }
 # tpms_made: how many new TPMs this server has set up. It fails if there is none.
 tpms_made() { cat /var/log/swtpm/libvirt/qemu/*.log | grep -c 'Starting vTPM manufacturing'; }
 tpm_has() { grep -rqaF "$1" /var/lib/libvirt/swtpm; }
+has_2023_cas() { grep -aq 'Windows UEFI CA 2023' /run/scp/console/*.vars.fd; }
 has_variables_in_memory() { ls /run/scp/console/*.vars.fd && ! ls /var/lib/libvirt/qemu/nvram/*; }
 
 # lose_server: this server's guests end without warning, and it is cut off.

@@ -11,6 +11,7 @@
 //! - A file of another placement, or from before a reset, is neither used nor read.
 
 pub mod backup;
+mod secure_boot;
 
 use std::{
     fs::{self, File},
@@ -27,7 +28,7 @@ use scp_model::{
     Epoch, ProjectId, VmId,
     encryption::{keys::Wrapped, secret::key_of},
     op::VmDevices,
-    vm::hardware::{FirmwareStore, STORE_BYTES_MAX, StoreContents, StoreKind},
+    vm::hardware::{FirmwareStore, Hardware, STORE_BYTES_MAX, StoreContents, StoreKind},
 };
 
 use crate::{
@@ -96,7 +97,28 @@ impl StoreFiles {
         };
 
         self.restore_file(StoreKind::Variables, &devices.stores.variables, &variables)?;
+        self.enrol_cas(devices.hardware, &variables)?;
         self.restore_file(StoreKind::Tpm, &devices.stores.tpm, &self.on_disk(StoreKind::Tpm))
+    }
+
+    /// Gives new Secure Boot variables the CAs of 2023. Existing ones get them only on request, because a TPM
+    /// measures the CAs, and then withholds BitLocker's key.
+    fn enrol_cas(&self, hardware: Hardware, file: &Path) -> io::Result<()> {
+        let is_new = !file.exists();
+        let source = if is_new { Path::new(secure_boot::TEMPLATE) } else { file };
+        let is_wanted = hardware.has_secure_boot && (is_new || hardware.updates_cas);
+        if !is_wanted || !source.exists() {
+            return Ok(());
+        }
+
+        let flash = if is_new { fs::read(source)? } else { read_durably(source)? };
+        let Some(updated) = secure_boot::with_2023_cas(&flash) else {
+            tracing::warn!(vm = %self.vm, "the UEFI variables are full or damaged, and get no further CAs");
+            return Ok(());
+        };
+
+        make_dirs(file.parent().expect("a store is in a directory"))?;
+        replace(file, &updated)
     }
 
     /// Moves the UEFI variables from the disk, if they are there. The guest must be off.
@@ -129,8 +151,7 @@ impl StoreFiles {
         remove_store(kind, file, dir)?;
 
         if !is_empty {
-            let missing: Vec<&Path> = dir.ancestors().take_while(|above| !above.exists()).collect();
-            missing.into_iter().rev().try_for_each(make_dir)?;
+            make_dirs(dir)?;
             replace(file, &zstd::bulk::decompress(&store.contents.0, FILE_BYTES_MAX)?)?;
         }
 
@@ -163,6 +184,11 @@ impl StoreFiles {
 
         Ok(Some(StoreContents(Arc::new(contents))))
     }
+}
+
+fn make_dirs(dir: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = dir.ancestors().take_while(|above| !above.exists()).collect();
+    missing.into_iter().rev().try_for_each(make_dir)
 }
 
 /// Durably removes a store's `file`, which is in `dir`, if it exists.

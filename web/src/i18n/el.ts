@@ -99,6 +99,7 @@ export const catalog: Catalog = {
   "Hardware clock": "Ρολόι υλικού",
   "ISO image": "Εικόνα ISO",
   "LVM volume group": "Ομάδα τόμων LVM",
+  "Add Microsoft's CAs of 2023": "Προσθήκη των CA της Microsoft του 2023",
   "Local time": "Τοπική ώρα",
   Migrate: "Μετεγκατάσταση",
   "Log in on the command line as {name}": "Σύνδεση στη γραμμή εντολών ως {name}",

@@ -77,6 +77,7 @@ export const messages = [
   "Full name",
   "Full screen",
   "Hardware clock",
+  "Add Microsoft's CAs of 2023",
   "ISO image",
   "LVM volume group",
   "Local time",

@@ -98,6 +98,7 @@ export const catalog: Catalog = {
   "Hardware clock": "Reloj de hardware",
   "ISO image": "Imagen ISO",
   "LVM volume group": "Grupo de volúmenes LVM",
+  "Add Microsoft's CAs of 2023": "Añadir las CA de Microsoft de 2023",
   "Local time": "Hora local",
   Migrate: "Migrar",
   "Log in on the command line as {name}": "Iniciar sesión en la línea de comandos como {name}",

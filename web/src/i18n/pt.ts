@@ -98,6 +98,7 @@ export const catalog: Catalog = {
   "Hardware clock": "Relógio de hardware",
   "ISO image": "Imagem ISO",
   "LVM volume group": "Grupo de volumes LVM",
+  "Add Microsoft's CAs of 2023": "Adicionar as AC da Microsoft de 2023",
   "Local time": "Hora local",
   Migrate: "Migrar",
   "Log in on the command line as {name}": "Iniciar sessão na linha de comandos como {name}",

@@ -27,7 +27,15 @@ import { t } from "../i18n";
 import { mib } from "../i18n/format";
 import { allowOption, fitsAllowOption, readRules, rulesField } from "./firewall-rules";
 import { cloneVm, snapshotName } from "./vm-clone";
-import { advancedHardware, cdFields, hardwareChange, hardwareFields, hardwareOptions, withZone } from "./vm-hardware";
+import {
+  advancedHardware,
+  caFields,
+  cdFields,
+  hardwareChange,
+  hardwareFields,
+  hardwareOptions,
+  withZone,
+} from "./vm-hardware";
 
 type Vm = Api["Vm"];
 export const VMS: Place = { path: "vms", noun: "vm" };
@@ -262,7 +270,7 @@ const changeHardware = (vm: Vm) =>
   editing<Vm, Api["HardwareChange"]>(t("Change the hardware"), {
     title: `${t("Change the hardware")}: ${vm.name}`,
     read: pathOf(VMS, vm),
-    fields: (now) => hardwareFields(now.hardware),
+    fields: (now) => ({ ...hardwareFields(now.hardware), ...caFields(now.hardware) }),
     command: (hardware) => on("vm hardware", vm, hardwareOptions(hardware)),
     requests: (hardware) => change(vm, { hardware: withZone(hardware) }),
   });

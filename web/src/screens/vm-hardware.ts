@@ -31,6 +31,9 @@ export function hardwareFields(now?: Zoned) {
   };
 }
 
+export const caFields = (now?: Hardware): Record<string, Field> =>
+  now?.secure_boot_warning ? { update_cas: switchField(t("Add Microsoft's CAs of 2023"), false) } : {};
+
 export function advancedHardware(now?: Profile) {
   const fields = Object.entries(hardwareFields(now)).map(([key, field]) => [key, advanced(field)]);
   return Object.fromEntries(fields) as Record<keyof Profile, Field>;
@@ -62,6 +65,7 @@ export function hardwareChange(values: Values<keyof Profile>, now?: Profile): Ch
 export const hardwareOptions = (change: Change): Words =>
   Object.entries(change).map(([key, value]) => {
     const name = key === "time_zone" ? "--clock" : `--${key.replace("_", "-")}`;
+    if (key === "update_cas") return name;
     return typeof value === "boolean" ? `${name}=${value ? "on" : "off"}` : option(name, value);
   });
 

@@ -40,6 +40,11 @@ pub fn change(
         v1::BootDevice::Cdrom => BootDevice::Cdrom,
     });
 
+    let updates_cas = body.update_cas == Some(true);
+    if updates_cas && !current.has_secure_boot {
+        invalid.add("hardware.update_cas", "needs Secure Boot");
+    }
+
     HardwareChange {
         firmware: body.firmware.map(|firmware| match firmware {
             v1::Firmware::Bios => Firmware::Bios,
@@ -58,6 +63,7 @@ pub fn change(
         clock: clock(state, current.clock, body, invalid),
         cd_drive,
         boot: boot.or((cd_drive == Some(CdDrive::Absent)).then_some(BootDevice::Disk)),
+        updates_cas,
     }
 }
 

@@ -73,6 +73,7 @@ scp_model::catalogue! {
     would_reset(object) = "{object} restarts as after a power cut, and loses what it has not written to its disks";
     would_shut_down_first(object) = "{object} shuts down first, and is powered off if that takes too long";
     would_change_hardware_at_start(object) = "{object} gets its new hardware at its next start";
+    would_ask_for_recovery_key(object) = "{object} asks for its recovery key at its next start if it uses BitLocker, unless that is suspended";
     would_get_cd_drive_at_start(object) = "{object} gets a CD drive at its next start";
     would_return_without(object, part) = "{object} returns without {part}";
     would_cut_power(object) = "{object} stops as in a power cut, and loses what it has not written to its disks";

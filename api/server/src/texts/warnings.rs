@@ -214,6 +214,7 @@ scp_model::catalogue! {
     update_window_off() = "The update window is off";
     they_restart_from_00_utc(value) = "They restart from {value}:00 UTC";
     services_wait_for_restart_with(list, when) = "services wait for a restart with security updates: {list}. {when}; to restart them now";
+    secure_boot_lacks_2023_cas() = "Secure Boot trusts only Microsoft's CAs of 2011, so newer boot loaders do not start. Suspend BitLocker, then add the CAs of 2023";
     only_debian_still_maintains_versions(list) = "only Debian still maintains the versions of {list}. See newer ones";
 
     back_up_everything_to_nas() = "Back up everything to a NAS, a USB disk or S3";

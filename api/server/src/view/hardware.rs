@@ -1,7 +1,7 @@
 //! The hardware profile of a VM.
 
 use scp_model::{
-    ImageId,
+    ImageId, Text,
     image::Firmware,
     vm::{
         Vm,
@@ -10,10 +10,12 @@ use scp_model::{
 };
 use scp_state::State;
 
-use crate::v1;
+use crate::{texts, v1};
 
-pub(super) const OLD_CAS: &str = "Secure Boot trusts only Microsoft's CAs of 2011, as the server's firmware had no newer ones. \
-    A boot loader that is signed only under a CA of 2023 does not start";
+/// The warning about a VM whose Secure Boot lacks the CAs of 2023, with its remedy.
+pub(super) fn old_cas(vm: &str) -> Text {
+    texts::secure_boot_lacks_2023_cas().colon(&format!("scpctl vm hardware {vm} --update-cas"))
+}
 
 pub(super) fn image_reference(state: &State, id: ImageId) -> v1::Reference {
     let name = state.compute.images.get(&id).map_or_else(|| id.to_string(), |image| image.name.to_string());
@@ -36,7 +38,12 @@ pub(super) fn hardware(state: &State, vm: &Vm) -> v1::Hardware {
             NicModel::E1000e => v1::NicModel::E1000e,
         },
         secure_boot: hardware.has_secure_boot,
-        secure_boot_warning: vm.control.stores.variables.lacks_2023_cas.then(|| OLD_CAS.into()),
+        secure_boot_warning: vm
+            .control
+            .stores
+            .variables
+            .lacks_2023_cas
+            .then(|| old_cas(vm.spec.name.as_str()).to_string()),
         tpm: hardware.has_tpm,
         tpm_encrypted: vm.control.stores.tpm.is_encrypted,
         clock: match hardware.clock {

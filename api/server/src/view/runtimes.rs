@@ -334,7 +334,7 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<Text> {
         }
     }
     if !with_old_cas.is_empty() {
-        notes.push(named(&with_old_cas).colon(&super::hardware::OLD_CAS));
+        notes.push(named(&with_old_cas).colon(&super::hardware::old_cas("NAME")));
     }
 
     notes

@@ -118,6 +118,7 @@ impl Options {
                 Boot::Disk => v1::BootDevice::Disk,
                 Boot::Cdrom => v1::BootDevice::Cdrom,
             }),
+            update_cas: None,
         }
     }
 }
@@ -135,7 +136,10 @@ pub enum Command {
         name: Name,
         #[command(flatten)]
         options: Options,
-        /// Do not ask before a TPM is removed
+        /// Add Microsoft's CAs of 2023 to Secure Boot at the next start; suspend BitLocker first
+        #[arg(long)]
+        update_cas: bool,
+        /// Do not ask before a TPM is removed, or CAs are added
         #[arg(long, short)]
         yes: bool,
     },
@@ -153,7 +157,9 @@ pub enum Command {
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let cd = |image: &str| v1::HardwareChange { cdrom: Some(image.to_owned()), ..Default::default() };
     let (Name { name }, hardware, yes) = match command {
-        Command::Hardware { name, options, yes } => (name, options.change(), *yes),
+        Command::Hardware { name, options, update_cas, yes } => {
+            (name, v1::HardwareChange { update_cas: update_cas.then_some(true), ..options.change() }, *yes)
+        }
         Command::Insert { name, image } => (name, cd(image), false),
         Command::Eject(name) => (name, cd(""), false),
     };
@@ -165,15 +171,19 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 
     let loses_tpm = before.hardware.tpm && hardware.tpm == Some(false);
+    let updates_cas = hardware.update_cas.is_some();
     let request = v1::VmChange { hardware, ..Default::default() };
     let change = async |client: &Client| client.change_vm(&before.id, None, &request).await;
     if loses_tpm && terminal::is_there() {
         app.confirm(&format!("Remove the TPM of VM {}?", before.name), yes, &change).await?;
+    } else if updates_cas && before.hardware.tpm && terminal::is_there() {
+        app.confirm(&format!("Add the CAs of 2023 to VM {}?", before.name), yes, &change).await?;
     }
 
     let vm = change(client).await?;
     let is_running = vm.power == v1::Power::Running;
-    if is_running && vm.hardware != (v1::Hardware { cdrom: vm.hardware.cdrom.clone(), ..before.hardware }) {
+    let unchanged = v1::Hardware { cdrom: vm.hardware.cdrom.clone(), ..before.hardware };
+    if is_running && (updates_cas || vm.hardware != unchanged) {
         app.out.talk(format!(
             "The guest has this hardware from its next start on: scpctl vm reboot {}",
             vm.name

@@ -29,6 +29,9 @@ pub struct Hardware {
     pub cd_drive: CdDrive,
     /// The device that the VM tries to boot from first.
     pub boot: BootDevice,
+    /// Existing UEFI variables get Microsoft's CAs of 2023 at the next start. New ones always have them.
+    #[serde(default, with = "crate::Since::<5>")]
+    pub updates_cas: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,6 +142,8 @@ pub struct HardwareChange {
     pub clock: Option<Clock>,
     pub cd_drive: Option<CdDrive>,
     pub boot: Option<BootDevice>,
+    #[serde(default, with = "crate::Since::<5>")]
+    pub updates_cas: bool,
 }
 
 impl Hardware {
@@ -155,6 +160,7 @@ impl Hardware {
             clock: change.clock.unwrap_or(self.clock),
             cd_drive: change.cd_drive.unwrap_or(self.cd_drive),
             boot: change.boot.unwrap_or(self.boot),
+            updates_cas: change.updates_cas || self.updates_cas,
         }
     }
 }

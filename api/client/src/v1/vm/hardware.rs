@@ -95,6 +95,10 @@ pub struct HardwareChange {
     pub cdrom: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<BootDevice>,
+    /// Adds Microsoft's CAs of 2023 to Secure Boot at the next start. Suspend BitLocker first, or it asks for its
+    /// recovery key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub update_cas: Option<bool>,
 }
 
 impl HardwareChange {

@@ -33,6 +33,9 @@ pub(super) fn report(out: &mut Report<'_>) {
         if old.spec.hardware.has_tpm && !new.spec.hardware.has_tpm {
             out.add(Effect::Replaces, &vm, texts::would_lose_tpm(&vm));
         }
+        if new.spec.hardware.has_tpm && new.spec.hardware.updates_cas && !old.spec.hardware.updates_cas {
+            out.add(Effect::Changes, &vm, texts::would_ask_for_recovery_key(&vm));
+        }
         if old.spec.power == Power::Stopped && new.spec.power == Power::Running {
             out.add(Effect::Changes, &vm, texts::would_start(&vm));
         }

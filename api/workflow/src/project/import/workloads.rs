@@ -171,6 +171,7 @@ impl Import<'_> {
             cd_drive: Some(exported.cd_drive),
             cdrom: cd.map(|image| image.name.clone()),
             boot: Some(exported.boot),
+            update_cas: None,
         };
 
         let flavor = match found(self.client.get_flavor(&source.flavor).await)? {

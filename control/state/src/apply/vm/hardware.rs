@@ -195,6 +195,11 @@ impl Change<'_> {
             }
         }
 
+        // The restored TPM expects the CAs that the restored variables have.
+        if vm.spec.hardware.updates_cas {
+            Arc::make_mut(&mut self.vm_mut(vm.id).spec).hardware.updates_cas = false;
+        }
+
         self.vm_event(vm, VmEvent::HardwareChanged);
         Ok(())
     }

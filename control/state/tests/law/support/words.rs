@@ -271,13 +271,14 @@ fn quota(text: &str) -> Quota {
     quota
 }
 
-/// Parses `hardware VM tpm=on|off cd=IMAGE clock=ZONE`.
+/// Parses `hardware VM tpm=on|off cd=IMAGE clock=ZONE cas=new`.
 fn change_hardware(world: &mut World, line: &Line<'_>) -> Command {
     let vm = VmId::from_u128(world.number("vm", line.subject(0)));
     let cd = line.setting("cd").map(|image| ImageId::from_u128(world.number("image", image)));
     let hardware = HardwareChange {
         has_tpm: line.setting("tpm").map(|it| it == "on"),
         cd_drive: cd.map(CdDrive::Loaded),
+        updates_cas: line.setting("cas").is_some(),
         clock: line.setting("clock").map(|zone| Clock::Zone(zone.to_owned().try_into().expect("a zone"))),
         ..HardwareChange::default()
     };

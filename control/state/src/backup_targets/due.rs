@@ -21,6 +21,8 @@ use crate::State;
 const SETTLE_MS: u64 = 3 * MINUTE_MS;
 /// How long a backup to a target waits for a new database to complete its first full backup on the city's servers.
 const FIRST_FULL_MS: u64 = 30 * MINUTE_MS;
+/// How long after a push a share's backup waits for the rollout. One that lacks a server for some of its instances never ends.
+const ROLLOUT_MS: u64 = HOUR_MS;
 /// Maximum time by which slow backups of other items may delay the backup of the city's state.
 const CITY_DELAY_MS: u64 = 2 * HOUR_MS;
 /// Interval at which all data is reread, because the digests that detect changes are not cryptographic.
@@ -120,12 +122,10 @@ impl Plan<'_> {
 
     /// Whether a share would be saved between two releases, with data that belongs to neither.
     fn awaits_rollout(&self, backup: &BackupDescription) -> bool {
+        let apps = backup.releases.keys().filter_map(|app| self.state.app(*app));
+        let mut releases = apps.filter(|app| app.status.is_migrating()).filter_map(|app| app.status.newest());
         backup.item.kind == SavedKind::Share
-            && backup
-                .releases
-                .keys()
-                .filter_map(|app| self.state.app(*app))
-                .any(|app| app.status.is_migrating())
+            && releases.any(|release| self.now.since_ms(release.created_at) < ROLLOUT_MS)
     }
 
     fn awaits_first_full(&self, subject: Subject) -> bool {

@@ -115,6 +115,21 @@ fn a_release_creates_a_restore_point() {
 }
 
 #[test]
+fn a_rollout_that_never_ends_delays_the_backup_of_the_files_by_an_hour() {
+    let (mut world, _) = saved_shop();
+    must(
+        &mut world,
+        &format!("wait ms=60000\n change {SHOP} package=v2\n place shop 2 web.0 a\n target-run"),
+    );
+    assert!(!work(&mut world).contains(&SavedKind::Share));
+
+    must(&mut world, "wait ms=3600000");
+    let saved = work(&mut world);
+    assert!(saved.contains(&SavedKind::Share) && saved.contains(&SavedKind::City), "{saved:?}");
+    assert!(work(&mut world).is_empty());
+}
+
+#[test]
 fn a_state_that_is_ahead_of_the_data_returns_to_the_release_of_the_data() {
     let (mut world, first_at) = saved_shop();
     push(&mut world);

@@ -15,11 +15,16 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use scp_model::{
     CityId, Level, Name, Timestamp,
-    backup::target::{BackupDescription, OtherLine, RepositoryTask, TargetLocation},
+    backup::target::{BackupDescription, DAY_MS, OtherLine, RepositoryTask, TargetLocation},
     message::{self, Message},
 };
 
 use crate::State;
+
+/// The most by which a new server's clock is believed to be slow. A wrong time zone stays below it.
+const CLOCK_ERROR_MS_MAX: u64 = DAY_MS;
+/// restic's times have only whole seconds.
+const SNAPSHOT_PRECISION_MS: u64 = 1000;
 
 impl State {
     /// Whether a target still belongs to the city from which this one was rebuilt.
@@ -91,9 +96,19 @@ impl State {
 
     /// Records the time of the newest backup that each of these cities has in a target.
     pub(crate) fn note_other_lines(&mut self, target: &Name, found: &BTreeMap<CityId, Timestamp>) {
+        let now = self.time;
         let lineage = Arc::make_mut(&mut self.backups.lineage);
-        let known = lineage.other_lines.entry(target.clone()).or_default();
         for (&city, &last_at) in found {
+            // A backup from the future shows that the new server's clock is slow, so it may well precede the rebuild.
+            if lineage.recovery.is_some()
+                && (1..=CLOCK_ERROR_MS_MAX).contains(&last_at.since_ms(now))
+                && let Some(original) = lineage.ancestors.last_mut().filter(|ancestor| ancestor.city == city)
+            {
+                original.rebuilt_at = original.rebuilt_at.max(last_at.plus_ms(SNAPSHOT_PRECISION_MS));
+                continue;
+            }
+
+            let known = lineage.other_lines.entry(target.clone()).or_default();
             if known.get(&city).is_none_or(|line| line.last_at < last_at) {
                 known.insert(city, OtherLine { last_at, is_dead: last_at <= lineage.taken_over_at });
             }

@@ -4,6 +4,7 @@ use scp_model::{
     Timestamp,
     backup::target::{
         CatalogEntry, DAY_MS, HOUR_MS, RepositoryKey, RepositoryReport, RepositoryTask, SavedKind,
+        TargetReport,
     },
 };
 use scp_state::{NewBeginning, State, backup_targets::RestoreQuery};
@@ -11,7 +12,10 @@ use scp_state::{NewBeginning, State, backup_targets::RestoreQuery};
 use crate::{
     backup_targets::{backups_of_scans, city, city_with_shop, find, must, nights, report, work},
     begin_again::beginning,
-    support::{World, backup_targets::nas},
+    support::{
+        World,
+        backup_targets::{nas, reported},
+    },
 };
 
 /// Rebuilds the city, and ends its recovery.
@@ -63,6 +67,24 @@ fn a_target_that_is_added_again_is_still_the_originals_and_a_new_one_is_not() {
     assert!(!world.state.may_write_to(&nas()));
     must(&mut world, "target-remove\n target-add identity=second");
     assert!(world.state.may_write_to(&nas()));
+}
+
+#[test]
+fn a_slow_clock_at_the_rebuild_hides_no_backup_of_the_original() {
+    let mut world = city();
+    let original = world.state.city.as_ref().expect("it is initialised").id;
+    let access = world.state.backups.targets[&nas()].access.clone();
+    world.state.expect_recovery(&nas(), access, None).expect("the target exists");
+    let beginning = NewBeginning { now: world.now(), ..beginning() };
+    world.state = world.state.begin_again(&beginning).expect("it is rebuilt");
+
+    for (ahead_ms, is_own) in [(HOUR_MS, true), (2 * DAY_MS, false)] {
+        let last_at = world.now().plus_ms(ahead_ms);
+        let (command, actor) = reported(&world, TargetReport::OtherLines([(original, last_at)].into()));
+        assert_eq!(world.apply(command, actor).0, Ok(()));
+        assert_eq!(world.state.is_on_own_line(original, last_at.plus_ms(999)), is_own);
+        assert_eq!(world.state.other_lines(&nas()).next().is_none(), is_own);
+    }
 }
 
 #[test]

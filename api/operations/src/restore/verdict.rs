@@ -8,7 +8,10 @@ use scp_api_core::{
 };
 use scp_backend::probe::Recency;
 use scp_client::v1::Problem;
-use scp_model::{Subject, Text, Timestamp, verdict::ServiceState};
+use scp_model::{
+    Subject, Text, Timestamp,
+    verdict::{Cause, ServiceState, Verdict},
+};
 use scp_state::State;
 use tokio::time::{Instant, sleep};
 
@@ -27,8 +30,18 @@ pub(crate) fn service(state: &State, subject: Subject, now: Timestamp) -> Option
     }
 }
 
-fn is_bad(checked: &Checked) -> bool {
-    matches!(checked.verdict.state, ServiceState::Down | ServiceState::Degraded)
+/// Whether a verdict fails the restore. A rehearsal orders no certificates, and is kept off the networks of the directories.
+fn is_bad(state: &State, verdict: &Verdict) -> bool {
+    let needs_outside = matches!(
+        verdict.cause,
+        Some(
+            Cause::DirectoryUnavailable(_)
+                | Cause::CertificateExpired { .. }
+                | Cause::CertificateUnfit { .. }
+        )
+    );
+    let is_expected = state.backups.lineage.is_rehearsal && needs_outside && verdict.answers;
+    matches!(verdict.state, ServiceState::Down | ServiceState::Degraded) && !is_expected
 }
 
 fn describe(checked: &Checked) -> Text {
@@ -47,7 +60,7 @@ pub(crate) async fn conclude(run: &mut Run, subjects: &[Subject]) -> Result<Vec<
             subjects.iter().filter_map(|subject| service(state, *subject, cluster.now())).collect();
         let all = Prober::new(cluster, state, Recency::Now).check(services).await;
 
-        let fault = all.iter().find(|checked| is_bad(checked)).map(describe);
+        let fault = all.iter().find(|checked| is_bad(state, &checked.verdict)).map(describe);
         if fault.is_none() || started_at.elapsed() > CLEARS_WITHIN {
             break all;
         }
@@ -61,7 +74,7 @@ pub(crate) async fn conclude(run: &mut Run, subjects: &[Subject]) -> Result<Vec<
     for checked in &all {
         if checked.verdict.state == ServiceState::Working {
             working += 1;
-        } else if is_bad(checked) {
+        } else if is_bad(&run.call.state, &checked.verdict) {
             faults.push(describe(checked));
         } else {
             note(run, describe(checked));
@@ -72,4 +85,22 @@ pub(crate) async fn conclude(run: &mut Run, subjects: &[Subject]) -> Result<Vec<
         note(run, texts::restored_services_that_work(&working, &all.len()));
     }
     Ok(faults)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_rehearsal_passes_without_its_directory() {
+        let down =
+            |cause| Verdict { state: ServiceState::Down, cause: Some(cause), answers: true, concern: None };
+        let no_login = down(Cause::DirectoryUnavailable("staff".parse().expect("a name")));
+        let mut state = State::default();
+        assert!(is_bad(&state, &no_login));
+
+        state.expect_rehearsal();
+        assert!(!is_bad(&state, &no_login));
+        assert!(is_bad(&state, &down(Cause::RouterCutOff("n1".into()))));
+    }
 }

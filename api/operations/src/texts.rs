@@ -44,6 +44,7 @@ scp_model::catalogue! {
 
     see_what_has_backups() = "See what has backups";
     last_restore_point_up_to(to, at) = "The last restore point up to {to} is of {at}. Changes after it are not restored.";
+    mariadb_restores_whole_seconds(after, before) = "MariaDB restores whole seconds, so it can have changes up to {after}. To leave out that second, restore to {before}.";
     backups_of_database_lack_moment(name, to) = "the backups of database {name} do not have the moment {to}";
     restore_nearest_earlier_moment() = "Restore the nearest earlier moment";
     restore_nearest_later_moment() = "Restore the nearest later moment";

@@ -12,10 +12,18 @@ use scp_backend::{
     probe::{Outcome, Recency, Target},
     requests::{GetVmStats, QUICK},
 };
-use scp_client::{problem::Code, v1::Problem};
+use scp_client::{
+    problem::Code,
+    v1::{Problem, Time},
+};
 use scp_model::{
-    Kind, NodeId, ResourceKey, Subject, VmId, app::order::InstanceRun, texts as terms, unit::sandbox::Power,
-    verdict::Cause, vm::VmPhase,
+    Kind, NodeId, ResourceId, ResourceKey, Subject, Timestamp, VmId,
+    app::order::InstanceRun,
+    database::{Database, Engine},
+    texts as terms,
+    unit::sandbox::Power,
+    verdict::Cause,
+    vm::VmPhase,
 };
 use scp_state::apps::AppRecord;
 use tokio::time::{Instant, sleep};
@@ -55,7 +63,8 @@ pub(super) async fn all(
 
     for &subject in &subjects {
         match subject {
-            Subject::Resource(ResourceKey { kind: Kind::Database, .. }) => {
+            Subject::Resource(ResourceKey { kind: Kind::Database, id }) => {
+                note_rounding(run, request, id);
                 await_service(run, request, subject, data_bytes / RESYNC_BYTES_PER_S).await?
             }
             Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
@@ -87,6 +96,23 @@ pub(super) async fn all(
     Err(Problem::new(Code::Failed, texts::data_restored_but_services_fail(&faults.len()))
         .reason(fault.clone())
         .remedy(texts::restored_objects_stay_see_what().colon(&"scpctl status")))
+}
+
+/// The whole seconds before and after a moment, if the engine cannot stop between them.
+fn enclosing_seconds(engine: Engine, at: Timestamp) -> Option<(Timestamp, Timestamp)> {
+    let before = Timestamp(at.0 / 1000 * 1000);
+    (engine == Engine::Mysql && before != at).then_some((before, before.plus_ms(1000)))
+}
+
+/// Says so if a database can have changes from after the requested moment.
+fn note_rounding(run: &Run, request: &Request, id: ResourceId) {
+    let state = &run.call.state;
+    if request.to == Some(request.point.at)
+        && let Some(database) = state.spec_of::<Database>(id)
+        && let Some((before, after)) = enclosing_seconds(database.engine, request.point.at)
+    {
+        note(run, texts::mariadb_restores_whole_seconds(&Time(after), &Time(before)));
+    }
 }
 
 async fn await_service(
@@ -221,4 +247,17 @@ async fn boot_obstacle(run: &Run, vm: VmId, node: NodeId) -> Option<Obstacle> {
 
     note(run, format!("The VM has booted: {sign}."));
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_mariadb_rounds_a_moment_with_a_fraction() {
+        let seconds = Some((Timestamp(7_000), Timestamp(8_000)));
+        assert_eq!(enclosing_seconds(Engine::Mysql, Timestamp(7_001)), seconds);
+        assert_eq!(enclosing_seconds(Engine::Mysql, Timestamp(7_000)), None);
+        assert_eq!(enclosing_seconds(Engine::Postgres, Timestamp(7_001)), None);
+    }
 }

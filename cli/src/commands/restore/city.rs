@@ -7,7 +7,7 @@ use scp_client::{
 
 use crate::{app::App, commands::operation, error::Result, moment::moment};
 
-pub(crate) const NO_BACKUPS: &str = "warning: this city makes no backups, because its original may still use the targets. \
+const NO_BACKUPS: &str = "warning: this city makes no backups, because its original may still use the targets. \
                                      If the original is lost for good: scpctl backup target take-over";
 
 /// The state to which a recovery returns the databases of an application with files.
@@ -52,11 +52,21 @@ pub(super) async fn run(args: &Args, app: &App) -> Result<()> {
         return app.out.data(&started, operation::show);
     }
 
-    let ended = operation::follow_through_outages(started, app).await?;
-    if awaits_takeover(app.client().await?).await {
-        app.out.talk(NO_BACKUPS);
+    let ended = operation::follow_through_outages(started, app).await;
+    let shown = ended.and_then(|ended| {
+        app.out.data(&ended, |ended| format!("The recovery of {} is complete.\n", ended.name))
+    });
+    if let Ok(client) = app.client().await {
+        warn_of_takeover(client, app).await;
     }
-    app.out.data(&ended, |ended| format!("The recovery of {} is complete.\n", ended.name))
+    shown
+}
+
+/// Comes last in a command's output, and is also printed with `--quiet`.
+pub(crate) async fn warn_of_takeover(client: &Client, app: &App) {
+    if awaits_takeover(client).await {
+        app.out.note(NO_BACKUPS);
+    }
 }
 
 pub(crate) async fn awaits_takeover(client: &Client) -> bool {

@@ -292,7 +292,9 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
 
     rebuild::offer_takeover(args, app).await;
     app.out.talk("The join command is for the next server, as root; for further ones: scpctl token create");
-    disks.add(app, &city.node_name).await
+    disks.add(app, &city.node_name).await?;
+    rebuild::warn_of_takeover(app).await;
+    Ok(())
 }
 
 pub fn join_command(created: &LocalInitialised) -> String {

@@ -130,6 +130,7 @@ pub(super) async fn run(source: Source, args: &Args, app: &App) -> Result<()> {
         error.because("once the servers have their disks, start the recovery: scpctl restore city")
     })?;
     restore::city::report_ready(app).await;
+    warn_of_takeover(app).await;
     Ok(())
 }
 
@@ -160,13 +161,17 @@ pub(super) async fn offer_takeover(args: &Args, app: &App) {
     }
 
     let question = "Is the original city lost for good, so that this one continues its backups?";
-    if terminal::confirm(question, args.original_is_lost).is_ok() {
-        match client.take_over_targets().await {
-            Ok(_) => return,
-            Err(error) => app.out.talk(format!("warning: {error}")),
-        }
+    if terminal::confirm(question, args.original_is_lost).is_ok()
+        && let Err(error) = client.take_over_targets().await
+    {
+        app.out.note(&format!("warning: {error}"));
     }
-    app.out.talk(restore::city::NO_BACKUPS);
+}
+
+pub(super) async fn warn_of_takeover(app: &App) {
+    if let Ok(client) = Client::unix(app.socket()) {
+        restore::city::warn_of_takeover(&client, app).await;
+    }
 }
 
 /// Another handle of the export, for an upload from its first byte.

@@ -90,12 +90,13 @@ pub(super) async fn run(source: Source, args: &Args, app: &App) -> Result<()> {
     let local = args.server.local_client(app).await?;
     let disks = args.server.disks.confirm(&local).await?;
 
+    let databases = args.databases.or_else(|| ask_about_databases(app));
     let mut request = LocalRebuild {
         address,
         recovery_code: encryption::read_code(args.recovery_code_file.as_deref(), app)?.reveal(),
         to: args.to,
         as_of: args.as_of,
-        latest_databases: args.databases.map(Databases::is_latest),
+        latest_databases: databases.map(Databases::is_latest),
         is_rehearsal: args.rehearsal,
         is_original_lost: args.original_is_lost,
         line: args.line,
@@ -122,7 +123,7 @@ pub(super) async fn run(source: Source, args: &Args, app: &App) -> Result<()> {
     let city = &rebuilt.begun.city;
     app.out.data(&rebuilt, |_| show(city, None))?;
     remember(app, city, None).await;
-    explain(&rebuilt, args, app);
+    explain(&rebuilt, databases, args, app);
     offer_takeover(args, app).await;
 
     let added = disks.add(app, &city.node_name).await;
@@ -132,6 +133,20 @@ pub(super) async fn run(source: Source, args: &Args, app: &App) -> Result<()> {
     restore::city::report_ready(app).await;
     warn_of_takeover(app).await;
     Ok(())
+}
+
+/// Says what each state of the databases loses, and asks for one. Returns `None` without a terminal.
+fn ask_about_databases(app: &App) -> Option<Databases> {
+    if !terminal::is_there() {
+        return None;
+    }
+
+    app.out.talk(
+        "An application's databases are saved more often than its files. By default they return to the instant of the files, \
+         and lose the later rows. With their latest rows instead, those rows lack their files.",
+    );
+    let is_latest = terminal::confirm("Restore the latest rows, without their files?", false).is_ok();
+    Some(if is_latest { Databases::Latest } else { Databases::Consistent })
 }
 
 /// Asks which line to restore. Without a terminal or an answer, fails with the command for each line.
@@ -203,7 +218,7 @@ async fn show_steps(local: &Local, app: &App) -> Infallible {
     }
 }
 
-fn explain(rebuilt: &LocalRebuilt, args: &Args, app: &App) {
+fn explain(rebuilt: &LocalRebuilt, databases: Option<Databases>, args: &Args, app: &App) {
     let LocalRebuilt { begun, target, snapshot, partner, warnings } = rebuilt;
     let city = &begun.city.city;
     app.out.talk(format!(
@@ -215,7 +230,7 @@ fn explain(rebuilt: &LocalRebuilt, args: &Args, app: &App) {
         app.out.note(&format!("warning: {warning}"));
     }
 
-    app.out.talk(match args.databases {
+    app.out.talk(match databases {
         Some(Databases::Latest) => {
             "Applications' databases get their last saved rows. Those from after the backup of the files lack their files."
         }

@@ -72,6 +72,14 @@ async fn the_list_and_the_status_name_an_unsaved_ephemeral_disk() {
 
     let listed = city.get("member", "/v1/backups?name=scratch").await.ok();
     assert_eq!(listed["items"][0]["has_ephemeral_disk"], true, "{listed}");
-    let message = warning(&city, "backup_ephemeral_disk").await["message"].to_string();
-    assert!(message.contains("scratch"), "{message}");
+
+    for user in ["admin", "member"] {
+        let status = city.get(user, "/v1/status").await.ok();
+        let notes = status["notes"].to_string();
+        assert!(notes.contains("ephemeral boot disk") && notes.contains("scratch"), "{status}");
+        assert!(!status["warnings"].to_string().contains("ephemeral"), "nothing could end it: {status}");
+    }
+
+    let status = city.get("stranger", "/v1/status").await.ok();
+    assert!(!status.to_string().contains("scratch"), "{status}");
 }

@@ -25,6 +25,7 @@ use scp_state::{
 use super::{
     backup_catalog::has_ephemeral_disk,
     namesakes::Naming,
+    status::Seen,
     warnings::{WARNINGS_EACH, Warnings, named},
 };
 use crate::{health::duration_ms, texts, v1};
@@ -440,15 +441,28 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Naming<'_>, out: &mut W
         let remedy = terms::see_why().colon(&format!("scpctl backup target show {first}"));
         out.add_coded("backup_project_left_out", &message::projects_left_out(named(&left_out)), &remedy);
     }
+}
 
-    let vms = state.compute.vms.keys().map(|id| Subject::Vm(*id));
+/// Names the VMs whose boot disk no target saves. It is no warning, because their owners have chosen such a disk.
+pub(super) fn ephemeral_disks_note(state: &State, seen: &Seen) -> Option<Text> {
+    if state.backups.targets.is_empty() {
+        return None;
+    }
+
+    let projects = state.tenancy.projects.keys().copied();
+    let visible = projects.filter(|project| seen.projects.as_ref().is_none_or(|own| own.contains(project)));
+    let vms = visible.flat_map(|project| state.vms_of(project)).map(|vm| Subject::Vm(vm.id));
     let ephemeral = vms.filter(|vm| has_ephemeral_disk(state, *vm));
+
+    let names = Naming::new(seen.service_names(), &seen.namesakes);
     let titles: Vec<String> =
         ephemeral.map(|vm| names.with_project(title(state, vm, names.shown), vm.id())).collect();
-    if !titles.is_empty() {
-        let remedy = texts::keep_lasting_data_on_volume().colon(&"scpctl volume create --help");
-        out.add_coded("backup_ephemeral_disk", &message::ephemeral_disks_unsaved(named(&titles)), &remedy);
+    if titles.is_empty() {
+        return None;
     }
+
+    let advice = texts::keep_lasting_data_on_volume().colon(&"scpctl volume create --help");
+    Some(message::ephemeral_disks_unsaved(named(&titles)).text().then(&advice))
 }
 
 /// Returns the remedy for lost volumes and databases, if the city has a backup target.

@@ -178,6 +178,7 @@ fn notes(state: &State, seen: &Seen) -> Vec<Text> {
         .chain(super::theft::old_keys_note(state))
         .chain(diverged.into_iter().map(Text::from))
         .chain(super::activation::notes(state, seen))
+        .chain(super::backup_targets::ephemeral_disks_note(state, seen))
         .chain(redundancy::notes(state, seen))
         .chain(super::runtimes::notes(state, seen))
         .chain(safeguards::notes(state, seen))

@@ -69,6 +69,10 @@ async fn a_name_has_its_points_in_targets_schedules_and_the_trash() {
     assert_eq!(places(&city, "reader", "name=files&from=nas").await, ["share nas"]);
     assert_eq!(places(&city, "reader", "name=files&kind=vm").await, [""; 0]);
 
+    let weekly = city.get("admin", "/v1/backup-schedules/weekly?project=default").await.ok();
+    let by_id = format!("from=schedule:{}", weekly["id"].as_str().expect("an id"));
+    assert_eq!(places(&city, "reader", &by_id).await, ["share schedule:weekly"]);
+
     city.delete("member", "/v1/volumes/files").await.ok();
     assert_eq!(places(&city, "reader", "name=files&from=trash").await, ["share trash"]);
 }

@@ -258,6 +258,11 @@ fn place_of(schedule: &Resource) -> String {
     format!("schedule:{}", schedule.name)
 }
 
+fn is_place_of(place: &str, schedule: &Resource) -> bool {
+    let text = place.strip_prefix("schedule:");
+    text.is_some_and(|text| is_called(text, Subject::Resource(schedule.key()), &schedule.name))
+}
+
 async fn list_folder(call: &Call, schedule: ResourceId, folder: &str) -> Result<Vec<SavedVolume>, String> {
     match timeout(FOLDERS_WITHIN, call.cluster().backups(schedule)).await {
         Ok(listed) => listed.map_err(|error| error.to_string()),
@@ -280,7 +285,7 @@ async fn in_folders(
     let mut folders = BTreeMap::<_, Vec<(&Resource, &BackupSchedule)>>::new();
     for (resource, schedule) in call.state.each::<BackupSchedule>() {
         let is_visible = resource.project.is_some_and(|project| projects.contains_key(&project));
-        if is_visible && query.from.as_ref().is_none_or(|from| *from == place_of(resource)) {
+        if is_visible && query.from.as_deref().is_none_or(|from| is_place_of(from, resource)) {
             let folder = (schedule.folder.as_str(), schedule.repository);
             folders.entry(folder).or_default().push((resource, schedule));
         }

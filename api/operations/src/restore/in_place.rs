@@ -14,15 +14,13 @@ use scp_client::{
 };
 use scp_model::{
     Command, Kind, Name, ResourceKey, ServiceActivity, Subject,
-    app::App,
     backup::{
         saved::{SavedRecord, SavedSpec},
         target::{SavedKind, SavedObject},
     },
-    command::{CancelTask, ChangeResource, Replacement, SetVmPower, SwitchData},
+    command::{CancelTask, Replacement, SwitchData},
     database::Database,
     message,
-    operation::OperationUpdate,
     resource::Spec,
     site::Site,
     unit::sandbox::Power,
@@ -30,14 +28,11 @@ use scp_model::{
 };
 use scp_state::{State, backup_targets::RestorePoint};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{adapt::Adapter, data::renew, note, waiting};
 use crate::{POLL_INTERVAL, texts};
 
-/// Name of the checkpoint that lists the applications and VMs that were running, which a later attempt cannot see.
-const STOPPED: &str = "stopped";
 /// Time allowed for applications and guests to stop. It outlasts the failover of a server.
 const STOPS_WITHIN: Duration = Duration::from_secs(600);
 
@@ -156,37 +151,34 @@ fn lacks_disk(living: &SavedObject, disk: &Name) -> Problem {
         .remedy(texts::restore_under_another_name_with().period())
 }
 
-/// Stops the applications and VMs that use the data, switches it, and thereby publishes the operation. After a failure they
-/// start again; after a success, [`resume`] starts them.
+/// Stops the applications and VMs that use the data, switches it, and thereby publishes the operation. After a failure the
+/// state starts them again; after a success, [`resume`] starts them.
 pub async fn switch(run: &mut Run, switch: &SwitchData) -> Result<(), Problem> {
     renew(run).await?;
     let state = run.call.state.clone();
     state.may_switch(switch).map_err(|rejection| run.call.refused(None, None, rejection))?;
 
-    let workloads = state.workloads_of(switch);
-    if run.record().is_some_and(|record| !record.checkpoints.contains_key(STOPPED)) {
-        let mut running = workloads.clone();
-        running.retain(|workload| power_change(&state, *workload, Power::Stopped).is_some());
-        run.update(OperationUpdate::Checkpoint { name: STOPPED.into(), value: json!(running).to_string() })
-            .await?;
-    }
-
-    let mut outcome = stop(run, &workloads).await;
-    if outcome.is_ok() {
-        outcome = run.publishing_step().commit(Command::SwitchData(Box::new(switch.clone()))).await;
-    }
-    if outcome.is_err() {
-        start(run).await?;
-    }
-    outcome
+    stop(run, &state.workloads_of(switch)).await?;
+    run.publishing_step().commit(Command::SwitchData(Box::new(switch.clone()))).await
 }
 
 /// Starts what [`switch`] has stopped, and reports the way back. Returns the services that have to work.
 pub async fn resume(run: &mut Run, switch: &SwitchData) -> Result<Vec<Subject>, Problem> {
-    let mut services = start(run).await?;
+    renew(run).await?;
+    let stopped = run.call.made(run.record())?.stopped.clone();
+    set_power(run, &stopped, Power::Running).await?;
+
+    // An earlier attempt may have started some, so ask which workloads use the new data.
     let state = &run.call.state;
-    let stores = switch.replacements.iter().filter(|replacement| replacement.present.kind != Kind::App);
-    services.extend(stores.map(|replacement| Subject::Resource(replacement.key())));
+    let mut switched = switch.clone();
+    let mut services = Vec::new();
+    for store in switched.replacements.iter_mut().filter(|replacement| replacement.present.kind != Kind::App)
+    {
+        store.present = store.key();
+        services.push(Subject::Resource(store.present));
+    }
+    let workloads = state.workloads_of(&switched).into_iter();
+    services.extend(workloads.filter(|workload| state.power_change(*workload, Power::Stopped).is_some()));
 
     // An application stays, and its replacement has become the trash entry.
     let app = switch.replacements.iter().find(|replacement| replacement.present.kind == Kind::App);
@@ -218,41 +210,13 @@ pub(super) fn switched_object(state: &State, switch: &SwitchData) -> Subject {
     }
 }
 
-/// The command that gives an application or VM this power; `None` if it has it.
-fn power_change(state: &State, workload: Subject, power: Power) -> Option<Command> {
-    match workload {
-        Subject::Vm(vm) => {
-            let differs = state.compute.vms.get(&vm)?.spec.power != power;
-            differs.then_some(Command::SetVmPower(SetVmPower { vm, power }))
-        }
-        Subject::Resource(ResourceKey { id, .. }) => {
-            let app = state.app(id).filter(|app| app.spec.power != power)?;
-            let spec = Spec::App(App { power, ..app.spec.clone() });
-            Some(Command::ChangeResource(Box::new(ChangeResource {
-                id,
-                basis: app.resource.generation,
-                spec,
-            })))
-        }
-        _ => None,
-    }
-}
-
 async fn set_power(run: &mut Run, workloads: &[Subject], power: Power) -> Result<(), Problem> {
     for workload in workloads {
-        if let Some(command) = power_change(&run.call.state, *workload, power) {
+        if let Some(command) = run.call.state.power_change(*workload, power) {
             run.commit(command).await?;
         }
     }
     Ok(())
-}
-
-async fn start(run: &mut Run) -> Result<Vec<Subject>, Problem> {
-    renew(run).await?;
-    let listed = run.record().and_then(|record| record.checkpoints.get(STOPPED));
-    let stopped: Vec<Subject> = listed.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-    set_power(run, &stopped, Power::Running).await?;
-    Ok(stopped)
 }
 
 /// Stops the workloads in an orderly way, so that all their writes reach the data that is set aside.

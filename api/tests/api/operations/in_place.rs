@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use axum::http::Method;
 use scp_client::v1::Time;
 use scp_model::{
-    Digest, Kind, Subject, Timestamp,
+    Digest, Kind, Subject, Timestamp, VmId,
     app::App,
     backup::target::{CatalogEntry, RepositoryKey, SavedKind},
     database::Database,
     resource::Resource,
+    unit::sandbox::Power,
 };
 use scp_state::backup_targets::{RestoreQuery, Unresolved};
 use serde_json::{Value, json};
@@ -172,4 +174,29 @@ async fn a_name_means_the_living_object_with_its_earlier_backups() {
     assert_eq!(meant(None), Ok(own));
     assert_eq!(meant(Some(then)), Ok(former));
     assert_eq!(meant(Some(state.time)), Err(Unresolved::NoPoint));
+}
+
+/// Returns a city whose running VM `web` was backed up a minute ago, and a time just after that backup.
+async fn with_saved_vm() -> (FakeCity, VmId, Timestamp) {
+    let city = with_shop().await;
+    let vm = city.vm("web").await.parse().expect("an id");
+    back_up(&city.cluster);
+    let then = city.cluster.snapshot().time.plus_ms(1000);
+    city.cluster.advance_ms(MINUTE_MS);
+    (city, vm, then)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_restore_in_place_starts_what_it_has_stopped() {
+    let (city, vm, then) = with_saved_vm().await;
+    let power = || city.cluster.snapshot().compute.vms[&vm].spec.power;
+
+    // No node reports that the guest has stopped, so the restore waits before its switch.
+    city.place(&vm.to_string());
+    let waiting = restore(&city, "member", go_back("vm", "web", then)).await;
+    assert!(waiting["phase"] == "running" && power() == Power::Stopped, "{waiting}");
+
+    let cancel = format!("/v1/operations/{}/cancel", waiting["id"].as_str().expect("an id"));
+    assert_eq!(city.by("member", Method::POST, &cancel).send().await.ok()["phase"], "cancelled");
+    assert_eq!(power(), Power::Running);
 }

@@ -78,6 +78,9 @@ pub struct Operation {
     /// Time of the last change. A runner reports at least once a minute.
     pub changed_at: Timestamp,
     pub ended_at: Option<Timestamp>,
+    /// The applications and VMs that a restore has stopped, and not started again. A failure or cancellation starts them.
+    #[serde(default, with = "crate::Since::<5>")]
+    pub stopped: Vec<Subject>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

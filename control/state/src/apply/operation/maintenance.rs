@@ -1,12 +1,40 @@
-//! Ties a node's drain and a database's upgrade to the operation that has ordered them, so that they end in the same commit.
+//! Ties a node's drain, a database's upgrade and a restore's stops to the operation that has ordered them, so that they end in the same commit.
 
 use scp_model::{
-    Command, ResourceId,
-    command::{DatabaseStep, SetNodeSchedulable, StepDatabase},
-    operation::{Operation, OperationPhase},
+    Command, Kind, Level, ResourceId, ResourceKey, Subject,
+    app::App,
+    command::{ChangeResource, DatabaseStep, SetNodeSchedulable, SetVmPower, StepDatabase},
+    operation::{Operation, OperationKind, OperationPhase},
+    resource::Spec,
+    unit::sandbox::Power,
 };
 
-use crate::apply::{Change, Effect, Verdict};
+use crate::{
+    State,
+    apply::{Change, Effect, Verdict},
+};
+
+impl State {
+    /// The command that gives an application or VM this power; `None` if it has it.
+    pub fn power_change(&self, workload: Subject, power: Power) -> Option<Command> {
+        match workload {
+            Subject::Vm(vm) => {
+                let differs = self.compute.vms.get(&vm)?.spec.power != power;
+                differs.then_some(Command::SetVmPower(SetVmPower { vm, power }))
+            }
+            Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
+                let app = self.app(id).filter(|app| app.spec.power != power)?;
+                let spec = Spec::App(App { power, ..app.spec.clone() });
+                Some(Command::ChangeResource(Box::new(ChangeResource {
+                    id,
+                    basis: app.resource.generation,
+                    spec,
+                })))
+            }
+            _ => None,
+        }
+    }
+}
 
 impl Change<'_> {
     /// Records the maintenance that an operation's command is about to start, so that it can be ended if the
@@ -25,11 +53,41 @@ impl Change<'_> {
                 operation.upgraded = Some(step.database);
                 operation.is_published |= step.step == DatabaseStep::Revert;
             }
+            Command::SetVmPower(set) => self.note_power(operation, Subject::Vm(set.vm), set.power),
+            Command::ChangeResource(change) => {
+                if let Spec::App(app) = &change.spec {
+                    let key = ResourceKey { kind: Kind::App, id: change.id };
+                    self.note_power(operation, Subject::Resource(key), app.power);
+                }
+            }
             _ => {}
         }
     }
 
-    /// Ends the drain, the upgrade or the database restores of an operation that has not succeeded.
+    fn note_power(&self, operation: &mut Operation, workload: Subject, power: Power) {
+        if self.state.level < Level::FIFTH || !operation.work.is(OperationKind::BackupRestore) {
+            return;
+        }
+
+        if power == Power::Running {
+            operation.stopped.retain(|stopped| *stopped != workload);
+        } else if self.state.power_change(workload, power).is_some() {
+            operation.stopped.push(workload);
+        }
+    }
+
+    fn start_stopped(&mut self, operation: &mut Operation) {
+        for workload in std::mem::take(&mut operation.stopped) {
+            // Ignore a refusal: a user may have locked or deleted the VM meanwhile.
+            let _ = match self.state.power_change(workload, Power::Running) {
+                Some(Command::SetVmPower(start)) => start.apply(self),
+                Some(Command::ChangeResource(start)) => start.apply(self),
+                Some(_) | None => Ok(()),
+            };
+        }
+    }
+
+    /// Ends the drain, the upgrade, the stops or the database restores of an operation that has not succeeded.
     pub(super) fn end_maintenance(&mut self, operation: &mut Operation) {
         let drained = operation.drained.take();
         if operation.phase == OperationPhase::Succeeded {
@@ -37,6 +95,7 @@ impl Change<'_> {
         }
 
         self.abandon_restores_of(operation);
+        self.start_stopped(operation);
         if !operation.is_published {
             // Ignore a refusal: a database upgrade whose data conversion cannot be cancelled finishes without its operation.
             let _ = self.cancel_upgrade_of(operation);

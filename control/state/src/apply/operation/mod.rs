@@ -4,6 +4,7 @@
 //! - A runner's command takes effect only while the operation runs at the runner's epoch.
 //! - The last command and the success are one commit, so a cancellation never removes a finished result.
 //! - A failure or cancellation deletes what the operation has created in the same commit. That needs no runner and no role.
+//! - That commit also starts the applications and VMs that a restore has stopped.
 //! - A published operation only goes forward.
 //! - A restart that fails ends its drain, unless the server is down after the order to reboot.
 
@@ -244,6 +245,7 @@ impl Change<'_> {
             started_at: self.now(),
             changed_at: self.now(),
             ended_at: None,
+            stopped: Vec::new(),
         });
         Ok(())
     }

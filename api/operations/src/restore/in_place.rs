@@ -24,13 +24,19 @@ use scp_model::{
     resource::Spec,
     site::Site,
     unit::sandbox::Power,
+    vm::hardware::FirmwareStores,
     volume::{Share, Volume},
 };
 use scp_state::{State, backup_targets::RestorePoint};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{adapt::Adapter, data::renew, note, waiting};
+use super::{
+    adapt::Adapter,
+    data::{renew, unreadable},
+    load::Loaded,
+    note, waiting,
+};
 use crate::{POLL_INTERVAL, texts};
 
 /// Time allowed for applications and guests to stop. It outlasts the failover of a server.
@@ -79,7 +85,10 @@ impl InPlace {
         if replacements.is_empty() {
             return Err(lacks_disk(living, &living.name));
         }
-        Ok(Self { switch: SwitchData { subject: living.subject, replacements }, is_from_trash: false })
+        Ok(Self {
+            switch: SwitchData { subject: living.subject, replacements, firmware: None },
+            is_from_trash: false,
+        })
     }
 
     /// The switch to the stand-ins. `ids` maps the ids in the backup to theirs.
@@ -144,6 +153,31 @@ impl InPlace {
 
         Ok(())
     }
+}
+
+/// The UEFI variables and TPM state in the backup of the VM `saved`, for the VM `living`. `None` if the backup has none, or if
+/// they do not suit the present hardware.
+pub(super) async fn saved_firmware(
+    state: &State,
+    loaded: &Loaded,
+    saved: Subject,
+    living: Subject,
+) -> Result<Option<Box<FirmwareStores>>, Problem> {
+    let Subject::Vm(id) = living else { return Ok(None) };
+    let Some(vm) = state.compute.vms.get(&id) else { return Ok(None) };
+    let Some((source, _)) = loaded.sources.get(&saved) else { return Ok(None) };
+    let Some(SavedSpec::Vm { spec, .. }) = loaded.records.get(&saved).map(|record| &record.spec) else {
+        return Ok(None);
+    };
+
+    let present = &vm.spec.hardware;
+    if present.has_secure_boot != spec.hardware.has_secure_boot || present.has_tpm != spec.hardware.has_tpm {
+        return Ok(None);
+    }
+
+    let stores = source.backup.firmware(vm.key_name()).await.map_err(unreadable)?;
+    let is_empty = stores.variables.contents.0.is_empty() && stores.tpm.contents.0.is_empty();
+    Ok((!is_empty).then(|| Box::new(stores)))
 }
 
 fn lacks_disk(living: &SavedObject, disk: &Name) -> Problem {

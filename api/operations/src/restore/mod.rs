@@ -299,7 +299,10 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
         changed.extend(fills.execute(run).await?);
 
         if let Some(switch) = &switch {
-            in_place::switch(run, switch).await?;
+            let firmware =
+                in_place::saved_firmware(&run.call.state, &loaded, request.object.subject, switch.subject)
+                    .await?;
+            in_place::switch(run, &SwitchData { firmware, ..switch.clone() }).await?;
         } else if !is_proof {
             run.update(OperationUpdate::Publish).await?;
         }

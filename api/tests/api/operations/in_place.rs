@@ -5,12 +5,14 @@ use std::sync::Arc;
 use axum::http::Method;
 use scp_client::v1::Time;
 use scp_model::{
-    Digest, Kind, Subject, Timestamp, VmId,
+    Command, Digest, Kind, Subject, Timestamp, VmId,
     app::App,
     backup::target::{CatalogEntry, RepositoryKey, SavedKind},
+    command::SetVmPower,
     database::Database,
     resource::Resource,
     unit::sandbox::Power,
+    vm::hardware::StoreContents,
 };
 use scp_state::backup_targets::{RestoreQuery, Unresolved};
 use serde_json::{Value, json};
@@ -199,4 +201,33 @@ async fn a_cancelled_restore_in_place_starts_what_it_has_stopped() {
     let cancel = format!("/v1/operations/{}/cancel", waiting["id"].as_str().expect("an id"));
     assert_eq!(city.by("member", Method::POST, &cancel).send().await.ok()["phase"], "cancelled");
     assert_eq!(power(), Power::Running);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_vm_goes_back_with_the_firmware_of_its_disk_and_a_new_generation_id() {
+    let (city, vm, then) = with_saved_vm().await;
+    city.cluster.must(Command::SetVmPower(SetVmPower { vm, power: Power::Stopped }));
+    let mut state = city.cluster.snapshot();
+    state.compute.vms.get_mut(&vm).expect("it exists").control.stores.tpm.contents =
+        StoreContents(Arc::new(vec![2]));
+    city.cluster.reset(state);
+
+    let root = || city.cluster.snapshot().root_of(vm);
+    let stores = || city.cluster.snapshot().compute.vms[&vm].control.stores.clone();
+    let generation_id = || {
+        let state = city.cluster.snapshot();
+        state.generation_id(&state.compute.vms[&vm])
+    };
+    let (first_root, first_id) = (root(), generation_id());
+
+    let done = restore(&city, "member", go_back("vm", "web", then)).await;
+    assert_eq!(done["phase"], "succeeded", "{done}");
+    assert!(root().is_some() && root() != first_root && generation_id() != first_id);
+    assert_eq!(*stores().variables.contents.0, [1], "as in the backup");
+    assert!(stores().tpm.contents.0.is_empty());
+
+    let forward = go_forward(&city, &done).await;
+    assert_eq!(forward["phase"], "succeeded", "{forward}");
+    assert!(root() == first_root && generation_id() != first_id);
+    assert_eq!(*stores().tpm.contents.0, [2]);
 }

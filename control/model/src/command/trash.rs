@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, ProjectId, ResourceId, ResourceKey, Subject, resource::trash::PurgeReason};
+use crate::{
+    Name, ProjectId, ResourceId, ResourceKey, Subject, resource::trash::PurgeReason,
+    vm::hardware::FirmwareStores,
+};
 
 /// Deletes as `DeleteVm` and `DeleteResource` do, but keeps the data. The deletion is final if the project's retention is 0,
 /// and for a VM whose disk is not a volume.
@@ -34,6 +37,8 @@ pub struct SwitchData {
     /// The application, VM, database or volume.
     pub subject: Subject,
     pub replacements: Vec<Replacement>,
+    /// The UEFI variables and TPM state that belong to a VM's new root disk. `None` takes those that the disk has kept, if any.
+    pub firmware: Option<Box<FirmwareStores>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -60,6 +60,11 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
             create.spec.setup.root_password_hash = Some(String::new());
             Some(Command::CreateVm(create))
         }
+        Command::SwitchData(switch) if switch.firmware.is_some() => {
+            let mut switch = switch.clone();
+            switch.firmware = Some(Box::default());
+            Some(Command::SwitchData(switch))
+        }
         Command::ControlVm(control) => {
             let mut control = control.clone();
             match &mut control.action {

@@ -3,7 +3,7 @@
 //! # Guarantees
 //! - All replacements take effect in one commit, and only while no application or VM runs on the data.
 //! - A replacement gets the name, addresses, logins, labels, activity and users of what it replaces, and at least its data class.
-//! - An application or VM keeps its id.
+//! - An application or VM keeps its id. A VM's firmware state goes with its root disk.
 //! - A switch to the entries that a switch has set aside undoes that switch.
 
 use std::sync::Arc;
@@ -41,6 +41,12 @@ impl Effect for SwitchData {
             self.replacements.iter().copied().partition(|replacement| replacement.present.kind == Kind::App);
         let mark = SetAside { index: change.index, entries: self.replacements.len() as u64 };
 
+        let root_disk = stores.iter().find_map(|store| {
+            let volume =
+                Volume::of(&state.resources.get(&store.present)?.spec).filter(|volume| volume.is_root)?;
+            Some((volume.vm?, store.present.id))
+        });
+
         change.whole(|change| {
             // The release that is set aside must keep referring to the data that is set aside.
             let mut releases = Vec::new();
@@ -49,6 +55,9 @@ impl Effect for SwitchData {
             }
             for store in stores {
                 change.switch_store(store, project, mark)?;
+            }
+            if let Some((vm, former)) = root_disk {
+                change.exchange_firmware(vm, former, self.firmware.as_deref())?;
             }
             releases.into_iter().try_for_each(|(app, release)| change.go_live_with(app.present, release))
         })
@@ -134,7 +143,11 @@ impl State {
             replacements.push(Replacement { present, with: part.id });
         }
 
-        (replacements.len() as u64 == mark.entries).then_some(SwitchData { subject, replacements })
+        (replacements.len() as u64 == mark.entries).then_some(SwitchData {
+            subject,
+            replacements,
+            firmware: None,
+        })
     }
 
     /// The object that replaces another: a trash entry, or a resource that nothing uses.

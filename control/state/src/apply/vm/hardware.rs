@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use scp_model::{
-    Epoch, EventKind, ImageId, Level, NodeId, Subject, Unit, VmId,
+    Epoch, EventKind, ImageId, Level, NodeId, ResourceId, Subject, Unit, VmId,
     compliance::holding::Holding,
     image::{Firmware, ImageFormat},
     message, texts,
@@ -137,6 +137,11 @@ impl Change<'_> {
             return;
         }
 
+        self.leave_firmware(id, root);
+    }
+
+    fn leave_firmware(&mut self, id: VmId, root: ResourceId) {
+        let Some(vm) = self.state.compute.vms.get(&id) else { return };
         let mut stores = vm.control.stores.clone();
         stores.tpm.inherited_from.get_or_insert(id);
         let kept = KeptFirmware { stores, has_secure_boot: vm.spec.hardware.has_secure_boot };
@@ -154,10 +159,35 @@ impl Change<'_> {
         }
         let status = self.state.storage.volumes.get_mut(&root);
         let Some(kept) = status.and_then(|status| status.kept_firmware.take()) else { return };
+        self.install_firmware(id, &spec, &kept);
+    }
 
+    /// Leaves a stopped VM's firmware with its former root disk, and installs `saved` or else what the new root disk has
+    /// kept. Without either, nothing changes. After a rejection the caller must roll the state back.
+    pub(in crate::apply) fn exchange_firmware(
+        &mut self,
+        id: VmId,
+        former: ResourceId,
+        saved: Option<&FirmwareStores>,
+    ) -> Verdict {
+        let vm = self.state.known_vm(id)?.clone();
+        let status = self.state.root_of(id).and_then(|root| self.state.storage.volumes.get_mut(&root));
+        let kept = status.and_then(|status| status.kept_firmware.take());
+
+        if let Some(saved) = saved {
+            self.leave_firmware(id, former);
+            self.restore_stores(&vm, saved)?;
+        } else if let Some(kept) = kept {
+            self.leave_firmware(id, former);
+            self.install_firmware(id, &vm.spec, &kept);
+        }
+        Ok(())
+    }
+
+    fn install_firmware(&mut self, id: VmId, spec: &VmSpec, kept: &KeptFirmware) {
         let serial = self.index;
         let renewed = |store: &FirmwareStore| FirmwareStore { serial, epoch: Epoch(0), ..store.clone() };
-        let suits_variables = self.state.firmware_of(&spec) == Firmware::Uefi
+        let suits_variables = self.state.firmware_of(spec) == Firmware::Uefi
             && spec.hardware.has_secure_boot == kept.has_secure_boot;
         let stores = &mut self.vm_mut(id).control.stores;
         stores.tpm = renewed(&kept.stores.tpm);

@@ -21,7 +21,11 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             let Subject::Resource(present) = subject(world, line) else { return None };
             let with = resources::id(world, present.kind, line.setting("with").expect("with=…"));
             let replacements = vec![Replacement { present, with }];
-            Command::SwitchData(Box::new(SwitchData { subject: Subject::Resource(present), replacements }))
+            Command::SwitchData(Box::new(SwitchData {
+                subject: Subject::Resource(present),
+                replacements,
+                firmware: None,
+            }))
         }
         "purge" => {
             let (reason, basis) = (PurgeReason::Requested, line.number("basis"));

@@ -3,12 +3,12 @@
 use std::ops::Bound;
 
 use scp_model::{
-    Kind, NodeId, ResourceId, ResourceKey, Text, Unit, VmId,
+    Kind, Level, NodeId, ResourceId, ResourceKey, Text, Unit, VmId,
     node::Node,
     op::Serves,
     resource::{Of, Resource},
     texts,
-    volume::{Contents, Volume, VolumeStatus},
+    volume::{Contents, SERIAL_BYTES, Volume, VolumeStatus},
 };
 
 use crate::State;
@@ -40,7 +40,13 @@ impl State {
 
     /// The volume that a VM boots from, if that existed before the VM.
     pub fn boot_volume_of(&self, vm: VmId) -> Option<ResourceId> {
-        self.root_of(vm).filter(|root| *root != crate::apply::root_volume_id(vm))
+        let own = crate::apply::root_volume_id(vm);
+        // A restore in place gives the VM's own disk a new id with the same serial number.
+        let is_restored_own = |root: &ResourceId| {
+            self.level >= Level::FIFTH
+                && root.0.as_bytes()[..SERIAL_BYTES] == own.0.as_bytes()[..SERIAL_BYTES]
+        };
+        self.root_of(vm).filter(|root| *root != own && !is_restored_own(root))
     }
 
     /// The VM's additional volumes in the order of their names in a Linux guest. A volume takes the first

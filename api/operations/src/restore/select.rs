@@ -11,15 +11,13 @@ use scp_model::{
     ImageId, KeypairId, Kind, ProjectId, ResourceId, ResourceKey, Subject, VmId,
     backup::saved::{SETTINGS_VERSION, SavedRecord, SavedSettings, SavedSpec},
     operation::Operation,
+    volume::SERIAL_BYTES,
 };
 use scp_state::{NameScope, State, apply::root_volume_id};
 use uuid::Uuid;
 
 use super::{Purpose, Request, adapt::Adapter, fill::lacks_data, load::Loaded, note};
 use crate::texts;
-
-/// Length of the part of a volume's id that a guest sees as the disk's serial number.
-const SERIAL_BYTES: usize = 10;
 
 pub(super) struct Selection {
     /// The restored object.

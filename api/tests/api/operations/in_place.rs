@@ -225,6 +225,7 @@ async fn a_vm_goes_back_with_the_firmware_of_its_disk_and_a_new_generation_id() 
     assert!(root().is_some() && root() != first_root && generation_id() != first_id);
     assert_eq!(*stores().variables.contents.0, [1], "as in the backup");
     assert!(stores().tpm.contents.0.is_empty());
+    assert_eq!(city.cluster.snapshot().boot_volume_of(vm), None, "the disk is still the VM's own");
 
     let forward = go_forward(&city, &done).await;
     assert_eq!(forward["phase"], "succeeded", "{forward}");

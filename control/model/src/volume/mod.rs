@@ -28,6 +28,9 @@ use crate::{
     vm::hardware::KeptFirmware,
 };
 
+/// Length of the part of a volume's id that a guest sees as the disk's serial number.
+pub const SERIAL_BYTES: usize = 10;
+
 /// Maximum number of replicas. A fourth would slow every write for too little gain in durability.
 pub const REPLICAS_MAX: u8 = 3;
 /// Default number of replicas of a volume.

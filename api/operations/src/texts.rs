@@ -25,6 +25,7 @@ scp_model::catalogue! {
     trash_has_as_was_at(title) = "The trash has {title} as it was at its deletion";
     backup_of_former_object(name, id) = "This backup is of an earlier object that was called {name}, with the id {id}";
     former_state_is_in_trash(time) = "The state before this restore is in the trash until {time}. To return to it";
+    restored_database_lacks_replica(title) = "the restored {title} has no replica yet, which its commits need";
     vm_lacks_disk_of_backup(vm, disk) = "the backup has the disk {disk}, which vm {vm} does not have now";
     warning_public_as_in_backup(title) = "warning: {title} is public, as in its backup. If it became staff-only later, set --staff-group or --staff-network again";
 

@@ -7,7 +7,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use scp_api_core::{call::Call, run::Run, view::project_reference};
+use scp_api_core::{
+    call::Call,
+    run::Run,
+    view::{database::obstacle, project_reference},
+};
 use scp_client::{
     problem::Code,
     v1::{Problem, Time},
@@ -41,6 +45,8 @@ use crate::{POLL_INTERVAL, texts};
 
 /// Time allowed for applications and guests to stop. It outlasts the failover of a server.
 const STOPS_WITHIN: Duration = Duration::from_secs(600);
+/// Time allowed for a restored database's replica to be placed and to start.
+const REPLICA_WITHIN: Duration = Duration::from_secs(600);
 
 #[derive(Serialize, Deserialize)]
 pub struct InPlace {
@@ -189,11 +195,51 @@ fn lacks_disk(living: &SavedObject, disk: &Name) -> Problem {
 /// state starts them again; after a success, [`resume`] starts them.
 pub async fn switch(run: &mut Run, switch: &SwitchData) -> Result<(), Problem> {
     renew(run).await?;
+    await_replicas(run, switch).await?;
     let state = run.call.state.clone();
     state.may_switch(switch).map_err(|rejection| run.call.refused(None, None, rejection))?;
 
     stop(run, &state.workloads_of(switch)).await?;
     run.publishing_step().commit(Command::SwitchData(Box::new(switch.clone()))).await
+}
+
+/// Waits until each restored database has the replica that its commits need, because its clients would wait as long.
+async fn await_replicas(run: &mut Run, switch: &SwitchData) -> Result<(), Problem> {
+    let started_at = Instant::now();
+    for subject in run.call.made(run.record())?.created.clone() {
+        let Subject::Resource(ResourceKey { kind: Kind::Database, id }) = subject else { continue };
+        let pair = switch.replacements.iter().find(|replacement| replacement.with == id);
+
+        while let Some((database, status)) = run.call.state.database_with_status(id) {
+            if database.may_be_alone() || status.confirmed().next().is_some() {
+                break;
+            }
+
+            let state = &run.call.state;
+            let no_room = if status.members.len() < 2 { obstacle(state, id, database, status) } else { None };
+            // A city that has lost its other servers can still restore a database.
+            if no_room.is_some() && pair.is_none_or(|pair| !state.takes_writes(pair.present.id)) {
+                break;
+            }
+
+            let why = texts::restored_database_lacks_replica(&state.title(subject));
+            // Allow one second for each MiB of the copy.
+            let copying_s = if no_room.is_some() { 0 } else { database.resources.disk_mib };
+            if started_at.elapsed() > REPLICA_WITHIN + Duration::from_secs(copying_s) {
+                let problem = Problem::new(Code::NoRoom, why)
+                    .remedy(texts::free_some_or_add_server().colon(&"scpctl node list"));
+                return Err(match no_room {
+                    Some(reason) => problem.reason(reason),
+                    None => problem,
+                });
+            }
+
+            waiting(run, Some(why.into()));
+            sleep(POLL_INTERVAL).await;
+            renew(run).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Starts what [`switch`] has stopped, and reports the way back. Returns the services that have to work.

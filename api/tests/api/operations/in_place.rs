@@ -232,3 +232,15 @@ async fn a_vm_goes_back_with_the_firmware_of_its_disk_and_a_new_generation_id() 
     assert!(root() == first_root && generation_id() != first_id);
     assert_eq!(*stores().tpm.contents.0, [2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replicated_database_is_not_switched_before_it_has_a_replica() {
+    let (city, then) = with_backup().await;
+    city.by("member", Method::PATCH, "/v1/databases/ledger").json(json!({ "members": 2 })).send().await.ok();
+    let former = living(&city, Kind::Database, "ledger").id;
+
+    // No scheduler places the members of the restored database.
+    let waiting = restore(&city, "member", go_back("app", "shop", then)).await;
+    assert!(waiting["phase"] == "running" && waiting.to_string().contains("has no replica yet"), "{waiting}");
+    assert_eq!(living(&city, Kind::Database, "ledger").id, former);
+}

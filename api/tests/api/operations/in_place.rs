@@ -7,7 +7,10 @@ use scp_client::v1::Time;
 use scp_model::{
     Command, Digest, Kind, Subject, Timestamp, VmId,
     app::App,
-    backup::target::{CatalogEntry, RepositoryKey, SavedKind},
+    backup::{
+        schedule::BackupSchedule,
+        target::{CatalogEntry, RepositoryKey, SavedKind},
+    },
     command::SetVmPower,
     database::Database,
     resource::Resource,
@@ -243,4 +246,26 @@ async fn a_replicated_database_is_not_switched_before_it_has_a_replica() {
     let waiting = restore(&city, "member", go_back("app", "shop", then)).await;
     assert!(waiting["phase"] == "running" && waiting.to_string().contains("has no replica yet"), "{waiting}");
     assert_eq!(living(&city, Kind::Database, "ledger").id, former);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_share_goes_back_alone_and_keeps_its_application_and_its_schedule() {
+    let (city, then) = with_backup().await;
+    let order = json!({
+        "name": "nightly", "project": "default", "volume": "files", "folder": "/mnt/backup",
+        "passphrase": "correct horse battery staple",
+    });
+    city.post("admin", "/v1/backup-schedules", order).await.ok();
+    let former = living(&city, Kind::Volume, "files").id;
+    let database = living(&city, Kind::Database, "ledger").key();
+
+    let done = restore(&city, "member", go_back("share", "files", then)).await;
+    assert_eq!(done["phase"], "succeeded", "{done}");
+    let share = living(&city, Kind::Volume, "files").key();
+    assert_ne!(share.id, former);
+    assert_eq!(shop(&city).template.data(), [database, share].into());
+
+    let state = city.cluster.snapshot();
+    let saved: Vec<_> = state.each::<BackupSchedule>().map(|(_, schedule)| schedule.volume).collect();
+    assert_eq!(saved, [Some(share.id)]);
 }

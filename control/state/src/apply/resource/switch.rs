@@ -2,7 +2,7 @@
 //!
 //! # Guarantees
 //! - All replacements take effect in one commit, and only while no application or VM runs on the data.
-//! - A replacement gets the name, addresses, logins, labels, activity and users of what it replaces, and at least its data class.
+//! - A replacement gets the name, addresses, logins, labels, activity, backup schedules and users of what it replaces, and at least its data class.
 //! - An application or VM keeps its id. A VM's firmware state goes with its root disk.
 //! - A switch to the entries that a switch has set aside undoes that switch.
 
@@ -11,6 +11,7 @@ use std::sync::Arc;
 use scp_model::{
     Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Unit,
     app::{App, Template, status::Release},
+    backup::schedule::BackupSchedule,
     command::{Replacement, SetDataClass, SwitchData},
     database::Database,
     message,
@@ -318,6 +319,7 @@ impl Change<'_> {
         self.open_store(store.key());
         if store.present.kind == Kind::Volume {
             self.record_replacement(store.with);
+            self.pass_on_schedules(store, project);
         }
 
         if let Some(vm) = vm.and_then(|vm| self.state.compute.vms.get_mut(&vm)) {
@@ -325,6 +327,20 @@ impl Change<'_> {
             slots.filter(|slot| **slot == old.id).for_each(|slot| *slot = store.with);
         }
         self.pass_on_marks(Subject::Resource(store.present), subject, project)
+    }
+
+    /// Points the backup schedules that name a volume at its replacement. They keep the backups that they have.
+    fn pass_on_schedules(&mut self, store: Replacement, project: ProjectId) {
+        let mut changed = Vec::new();
+        for (resource, schedule) in self.state.each::<BackupSchedule>() {
+            if resource.project == Some(project) && schedule.volume == Some(store.present.id) {
+                changed
+                    .push((resource.key(), BackupSchedule { volume: Some(store.with), ..schedule.clone() }));
+            }
+        }
+        for (key, schedule) in changed {
+            self.respec(key, Spec::BackupSchedule(schedule));
+        }
     }
 
     /// Gives a replacement the labels, annotations and data class of what it replaces.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Name, NodeId, ResourceId, Unit,
+    Kind, Name, NodeId, ResourceId, Timestamp, Unit,
     database::{Database, DatabaseStatus, Durability, Engine, MemberPhase},
     op::{Acks, Role},
     resource::Resource,
@@ -33,6 +33,20 @@ impl State {
             }
         }
         None
+    }
+
+    /// The older databases that a restore in place has replaced by this one and that the trash still has, each with the time
+    /// of its switch, the earliest first.
+    pub fn replaced_databases(&self, living: &Resource) -> Vec<(&Resource, Timestamp)> {
+        let mut replaced = Vec::new();
+        for entry in living.project.into_iter().flat_map(|project| self.trash_of(project)) {
+            let Some(trashed) = &entry.trashed else { continue };
+            let is_namesake = entry.key().kind == Kind::Database && entry.name == living.name;
+            if is_namesake && trashed.set_aside.is_some() && entry.created_at < living.created_at {
+                replaced.push((entry, trashed.deleted_at));
+            }
+        }
+        replaced
     }
 
     /// The name by which clients find a database.

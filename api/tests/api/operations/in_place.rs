@@ -22,6 +22,7 @@ use serde_json::{Value, json};
 
 use super::{
     backups::back_up,
+    kinds::database_restore,
     restores::{RESTORE, restore, with_shop},
 };
 use crate::{
@@ -268,4 +269,27 @@ async fn a_share_goes_back_alone_and_keeps_its_application_and_its_schedule() {
     let state = city.cluster.snapshot();
     let saved: Vec<_> = state.each::<BackupSchedule>().map(|(_, schedule)| schedule.volume).collect();
     assert_eq!(saved, [Some(share.id)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_name_of_a_returned_database_reaches_the_backups_of_the_replaced_one() {
+    let (city, then) = with_backup().await;
+    let former = living(&city, Kind::Database, "ledger").id;
+    let done = restore(&city, "member", go_back("app", "shop", then)).await;
+    assert_eq!(done["phase"], "succeeded", "{done}");
+
+    let listed = city.get("member", "/v1/backups/points?name=ledger&from=database").await.ok();
+    assert_eq!(listed["items"][0]["former_id"], former.to_string(), "{listed}");
+
+    let mut state = city.cluster.snapshot();
+    state.storage.databases.get_mut(&former).expect("it is in the trash").backup.until = then;
+    city.cluster.reset(state);
+    let mut order = database_restore();
+    order["at"] = json!(Time(then));
+    city.post("member", "/v1/databases", order).await.ok();
+
+    let copy = living(&city, Kind::Database, "result").id;
+    let state = city.cluster.snapshot();
+    let source = state.spec_of::<Database>(copy).and_then(|copy| copy.from.as_ref());
+    assert_eq!(source.map(|source| source.of), Some(former));
 }

@@ -168,6 +168,16 @@ impl Points<'_> {
         points.collect()
     }
 
+    fn of_database_and_replaced(&self, key: ResourceKey, now: Timestamp) -> Vec<SavedPoint> {
+        let mut points = self.of_database(key, now).unwrap_or_default();
+        let living = self.state.resources.get(&key);
+        for (entry, _) in living.map(|living| self.state.replaced_databases(living)).unwrap_or_default() {
+            let former = self.of_database(entry.key(), now).unwrap_or_default().into_iter();
+            points.extend(former.map(|point| SavedPoint { former_id: Some(entry.id.to_string()), ..point }));
+        }
+        points
+    }
+
     fn of_database(&self, key: ResourceKey, now: Timestamp) -> Option<Vec<SavedPoint>> {
         let created_at = self.state.resources.get(&key)?.created_at;
         let database = self.state.spec_of::<Database>(key.id)?;
@@ -226,7 +236,7 @@ fn on_servers(state: &State, project: ProjectId, text: &str, now: Timestamp) -> 
             Subject::Vm(vm) => points.of_vm(vm),
             Subject::Resource(ResourceKey { kind: Kind::App, id }) => points.of_app(id),
             Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => points.of_volume(id),
-            Subject::Resource(key) => points.of_database(key, now).unwrap_or_default(),
+            Subject::Resource(key) => points.of_database_and_replaced(key, now),
             _ => Vec::new(),
         });
     }

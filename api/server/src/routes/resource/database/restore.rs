@@ -24,7 +24,8 @@ pub(super) fn source<'a>(
 ) -> Result<(&'a Database, Restore), Text> {
     let to = body.at.map(|at| at.0);
     let aside = body.aside.map(|at| at.0);
-    let of = look.find(Kind::Database, text).map_err(|missing| missing.why)?;
+    let named = look.find(Kind::Database, text).map_err(|missing| missing.why)?;
+    let of = to.and_then(|to| replaced_after(look.state, named, to)).unwrap_or(named);
     let source = look.state.spec_of::<Database>(of).ok_or("it is gone")?;
 
     let key = ResourceKey { kind: Kind::Database, id: of };
@@ -79,6 +80,13 @@ pub(super) fn source<'a>(
         at_least: Timestamp(0),
     };
     Ok((source, restore))
+}
+
+/// The database that had the place of `living` at the time `to`, if a restore in place has replaced it since.
+fn replaced_after(state: &State, living: ResourceId, to: Timestamp) -> Option<ResourceId> {
+    let living = state.resources.get(&ResourceKey { kind: Kind::Database, id: living })?;
+    let mut replaced = state.replaced_databases(living).into_iter();
+    replaced.find(|(_, switched_at)| to < *switched_at).map(|(entry, _)| entry.id)
 }
 
 /// The period of the engine version whose backups contain the `requested` time, or else the latest restorable time.

@@ -99,6 +99,14 @@ async fn a_database_has_its_own_backups_beside_a_target_but_not_from_before_its_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_database_in_the_trash_serves_no_other_moment_than_its_deletion() {
+    let city = city().await;
+    city.delete("member", "/v1/databases/ledger").await.ok();
+    assert_eq!(places(&city, "reader", "name=ledger&from=trash").await, ["database trash"]);
+    assert_eq!(places(&city, "reader", "name=ledger&from=trash&to=2100-01-01T00:00:00Z").await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_application_has_a_point_from_before_each_push() {
     let city = city().await;
     add_revertible_app(&city).await;

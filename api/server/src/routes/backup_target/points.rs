@@ -67,15 +67,17 @@ pub(crate) async fn list_saved_points(call: Call, Params(query): Params<v1::Save
     call.ok(&list)
 }
 
-/// Whether a restore to `to` can use the point. A database's own backups give that very moment or none.
+/// Whether a restore to `to` can use the point. A database's own backups and its trash entry give that very moment or none.
 fn serves(point: &SavedPoint, to: v1::Time) -> bool {
     if point.other_line.is_some() {
         return false;
     }
 
+    let is_trashed_database =
+        point.place_kind == SavedPlaceKind::Trash && point.kind == SavedKind::Database.word();
     match point.from {
         Some(from) => from <= to,
-        None if point.place_kind == SavedPlaceKind::Database => point.at == to,
+        None if point.place_kind == SavedPlaceKind::Database || is_trashed_database => point.at == to,
         None => point.at <= to,
     }
 }

@@ -30,7 +30,7 @@ use crate::{
 
 /// Time within which the next log is archived, unless something is wrong.
 const ARCHIVED_WITHIN_MS: u64 = 3 * 60 * 1000;
-/// How long a restore of the latest state waits for the primary's open log. It is below the API's timeout for the check.
+/// How long a restore of a recent moment waits for the primary's open log. It is below the API's timeout for the check.
 const OPEN_LOG_WAIT: Duration = Duration::from_secs(8);
 const OPEN_LOG_POLL: Duration = Duration::from_millis(250);
 
@@ -131,20 +131,25 @@ pub(super) fn text(at: Timestamp) -> String {
 }
 
 /// Returns why a restore is impossible, judging by the names of the backup files alone. This is checked
-/// before the new database is created. For a restore of the latest state, the primary archives its log first.
+/// before the new database is created. For a recent moment, the primary archives its log first.
 pub(crate) async fn restore_obstacle(
     backup_stores: &BackupStores,
     of: ResourceId,
     period: Period,
     to: Option<Timestamp>,
 ) -> Option<String> {
-    if to.is_none() && period.until.is_none() {
-        // If the primary needs longer, the restore itself waits for `Restore::at_least`.
+    if period.until.is_none() && may_be_in_open_log(to, now()) {
+        // If the primary needs longer, the restore itself waits for the log.
         let _ = timeout(OPEN_LOG_WAIT, archive_open_log(backup_stores, of)).await;
     }
     let catalog = backup_stores.complete_catalog(of).await?.within(period);
     let (why, nearest) = explain(to, &catalog, catalog.plan(to).err()?).ok()?;
     Some(format!("{why}. Restore the nearest moment: scpctl db restore {of} --to {nearest}"))
+}
+
+/// Whether the log up to this moment may not be archived yet. `None` is the latest state.
+fn may_be_in_open_log(to: Option<Timestamp>, now: Timestamp) -> bool {
+    to.is_none_or(|to| now.since_ms(to) < ARCHIVED_WITHIN_MS)
 }
 
 /// Returns when everything that the database has committed so far is archived.
@@ -294,6 +299,13 @@ mod tests {
         let aside = Restore { aside: Some(now()), ..latest(Timestamp(0)) };
         let error = refused(&aside, &catalog, Refusal::PastEnd { last: minute(20) });
         assert_eq!(error.to_string(), RESTORE_AWAITS_LOG);
+    }
+
+    #[test]
+    fn a_restore_of_a_recent_moment_has_the_open_log_archived() {
+        let requests =
+            |to_s: Option<u64>| may_be_in_open_log(to_s.map(|s| Timestamp(s * 1000)), Timestamp(3_600_000));
+        assert_eq!([None, Some(3599), Some(3540), Some(1800)].map(requests), [true, true, true, false]);
     }
 
     fn latest(at_least: Timestamp) -> Restore {

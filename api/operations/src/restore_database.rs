@@ -31,6 +31,8 @@ use super::POLL_INTERVAL;
 /// A restore fails when no database member has worked on it for this long. Time spent building the engine's
 /// root file system does not count.
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+/// How long an export's copy waits for a server with capacity. It is short, because the export can dump the original.
+const EXPORT_UNPLACED_MAX: Duration = Duration::from_secs(60);
 /// A restore that is idle for this long reports what it waits for, so that its client's `--timeout` applies.
 const IDLE_REPORTED_AFTER: Duration = Duration::from_secs(20);
 /// Base timeout for the engine's recovery. It is long because engines report no progress. As in a test
@@ -82,6 +84,9 @@ pub async fn abandon(run: &mut Run, database: ResourceId) -> Result<(), Problem>
 pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
     let started_at = Instant::now();
     let mut active_at = Instant::now();
+    let is_for_export = run.record().is_some_and(|record| record.work.is(OperationKind::ExportDownload));
+    let unplaced_max = if is_for_export { EXPORT_UNPLACED_MAX } else { IDLE_MAX };
+
     loop {
         run.call.renew(Consistency::Stale).await?;
         let state = &run.call.state;
@@ -118,7 +123,7 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
         let waiting_for = if active_at.elapsed() > IDLE_REPORTED_AFTER { Some(why.to_owned()) } else { None };
         run.live.send_modify(|live| live.report.waiting_for = waiting_for);
 
-        if status.members.is_empty() && active_at.elapsed() > IDLE_MAX {
+        if status.members.is_empty() && active_at.elapsed() > unplaced_max {
             return Err(Problem::new(
                 Code::NoRoom,
                 format!("no server has taken database {}", resource.name),

@@ -100,3 +100,14 @@ async fn an_exports_copy_is_the_only_one_cannot_grow_and_expires() {
     sleep(Duration::from_secs(3700)).await;
     assert!(city.cluster.snapshot().spec_of::<Database>(id).is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_exports_copy_that_no_server_takes_fails_after_a_minute() {
+    let (city, request) = without_quota().await;
+    let id = start(&city, &request).await;
+
+    sleep(Duration::from_secs(70)).await;
+    let download = renew(&city, id).await;
+    assert_eq!(download["operation"]["error"]["code"], "no_room", "{download}");
+    assert!(city.cluster.snapshot().spec_of::<Database>(id).is_none());
+}

@@ -39,6 +39,9 @@ pub(super) struct Point {
     releases: BTreeSet<String>,
     /// The versions of the shares and dumps, keyed by path.
     files: BTreeMap<String, String>,
+    /// The ids of the databases whose copy has failed in this command. Their further dumps do not wait for another.
+    #[serde(skip)]
+    uncopied: BTreeSet<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -102,7 +105,7 @@ pub(super) fn report(description: &Description, app: &App) {
 impl Point {
     fn new(description: &Description, at: Option<v1::Time>) -> Self {
         let files = data(description).into_iter().map(|item| (item.path(), item.version())).collect();
-        Self { at, releases: running(description).map(release).collect(), files }
+        Self { at, releases: running(description).map(release).collect(), files, uncopied: BTreeSet::new() }
     }
 
     pub(super) fn instant_of(&self, item: Item<'_>) -> Option<v1::Time> {
@@ -214,6 +217,9 @@ impl Directory {
         self.delete_copy(app).await;
         let Item::Dump(database, _) = item else { return Ok(None) };
         let Some(at) = self.journal.point.instant_of(item) else { return Ok(None) };
+        if self.journal.point.uncopied.contains(&database.id) {
+            return Ok(None);
+        }
 
         app.out.talk(format!("Restoring a temporary copy of database {} as of {at}.", database.name));
         let project = self.journal.project.clone();
@@ -229,6 +235,7 @@ impl Directory {
             && let Some(problem) = download.operation.error.clone()
         {
             self.journal.copy = None;
+            self.journal.point.uncopied.insert(database.id.clone());
             let error = CliError::from(ClientError::Problem(Box::new(problem)));
             let why = [vec![error.what], error.why].concat().join(": ");
             app.out.talk(format!("warning: database {} is dumped as it is now: {why}", database.name));

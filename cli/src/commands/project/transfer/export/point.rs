@@ -93,7 +93,7 @@ pub(super) fn report(description: &Description, app: &App) {
         }
 
         let name = &application.name;
-        app.out.talk(match description.instants.get(name) {
+        app.out.note(&match description.instants.get(name) {
             Some(at) => format!("App {name} is exported as of {at}."),
             None => format!(
                 "warning: the files and databases of app {name} are not of one instant, so a row may lack its file. Stop it, and export again"
@@ -238,7 +238,7 @@ impl Directory {
             self.journal.point.uncopied.insert(database.id.clone());
             let error = CliError::from(ClientError::Problem(Box::new(problem)));
             let why = [vec![error.what], error.why].concat().join(": ");
-            app.out.talk(format!("warning: database {} is dumped as it is now: {why}", database.name));
+            app.out.note(&format!("warning: database {} is dumped as it is now: {why}", database.name));
             return Ok(None);
         }
 

@@ -53,3 +53,24 @@ async fn a_copied_project_is_quiet_as_a_whole_and_one_request_activates_it() {
     city.post("admin", "/v1/projects/twin/activate", json!({})).await.ok();
     assert_eq!(activities(), [ServiceActivity::Normal; 2]);
 }
+
+#[tokio::test]
+async fn a_quiet_vm_opens_no_connection_and_the_trace_names_its_activation() {
+    let city = FakeCity::new().await;
+    city.image("debian").await;
+    for (name, query) in [("web", ""), ("old", "?quiet=true")] {
+        let vm = json!({ "name": name, "flavor": "small", "image": "debian" });
+        city.post("member", &format!("/v1/vms{query}"), vm).await.ok();
+    }
+
+    for to in ["web", "198.51.100.7"] {
+        let trace =
+            city.get("member", &format!("/v1/network-trace?from=old&to={to}&packet=tcp:25")).await.ok();
+        assert_eq!(trace["is_allowed"], false, "{trace}");
+        assert!(trace["why"].to_string().contains("scpctl activate vm old"), "{trace}");
+    }
+
+    city.post("member", "/v1/vms/old/activate", json!({})).await.ok();
+    let trace = city.get("member", "/v1/network-trace?from=old&to=198.51.100.7&packet=tcp:25").await.ok();
+    assert_eq!(trace["is_allowed"], true, "{trace}");
+}

@@ -11,10 +11,12 @@ use scp_model::{
         node::{Policy, Protocol, Rule, Source},
         rule::{IpFamily, RuleDirection},
         spec::{Port, SecurityGroup},
+        verdict::{Packet, Payload, allowed_by},
     },
     resource::Of,
 };
 
+use super::trace::Trace;
 use crate::State;
 
 fn everything() -> BTreeSet<Rule> {
@@ -67,6 +69,25 @@ impl State {
         }
 
         Some(Policy { rules })
+    }
+
+    /// Why [`Self::egress_of`] blocks a traced packet. A missing rule comes first, because it outlasts the quiet.
+    pub(super) fn stopped_by_egress(
+        &self,
+        id: ResourceId,
+        port: &Port,
+        to: IpAddr,
+        payload: Payload,
+    ) -> Option<Trace> {
+        let blocks = |egress: Policy| {
+            allowed_by(&egress, &self.members_for(&egress.rules), Packet { from: to, payload }).is_none()
+        };
+        if self.egress_of_groups(port).is_some_and(blocks) {
+            let node = port.vm.and_then(|vm| self.node_of(vm));
+            return Some(Trace::NoEgressRule { port: id, node, to });
+        }
+
+        if self.egress_of(id, port).is_some_and(blocks) { port.vm.map(Trace::Quiet) } else { None }
     }
 
     /// The connections that a port's security groups let its guest open. `None` allows all, as without any

@@ -51,6 +51,8 @@ pub enum Trace {
     NoRule { port: ResourceId, node: Option<NodeId>, from: IpAddr },
     /// No egress rule lets the packet out at the sender's port.
     NoEgressRule { port: ResourceId, node: Option<NodeId>, to: IpAddr },
+    /// The sender's security groups let the packet out, but the sender is quiet.
+    Quiet(VmId),
     /// The receiver's port has no port security, so it admits everything.
     Unfiltered { port: ResourceId, node: Option<NodeId> },
     /// A static route leads the packet to the next hop, whose own rules decide.
@@ -115,7 +117,7 @@ impl State {
         subnets.find(|subnet| subnet.range.contains(address))
     }
 
-    fn node_of(&self, vm: VmId) -> Option<NodeId> {
+    pub(super) fn node_of(&self, vm: VmId) -> Option<NodeId> {
         self.compute.vms.get(&vm)?.node()
     }
 
@@ -321,10 +323,7 @@ impl State {
             return Some(Trace::NoWay(why));
         }
 
-        let egress = self.egress_of(id, port)?;
-        let rule = allowed_by(&egress, &self.members_for(&egress.rules), Packet { from: to, payload });
-        let node = port.vm.and_then(|vm| self.node_of(vm));
-        rule.is_none().then_some(Trace::NoEgressRule { port: id, node, to })
+        self.stopped_by_egress(id, port, to, payload)
     }
 
     /// Whether the router itself has this address, in `subnet` if given, and accepts the packet.

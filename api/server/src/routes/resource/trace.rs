@@ -171,6 +171,10 @@ fn trace_view(state: &State, trace: &Trace, traced: &Traced<'_>) -> v1::NetworkT
             answer.node = node.map(|node| node_reference(state, node));
             no_egress_rule(state, *port, *address, traced)
         }
+        Trace::Quiet(vm) => {
+            let name = vm_reference(state, *vm).name;
+            format!("{name} is quiet, and opens no connections; activate it: scpctl activate vm {name}")
+        }
         Trace::Unfiltered { port, node } => {
             answer.is_allowed = true;
             answer.node = node.map(|node| node_reference(state, node));

@@ -6,7 +6,7 @@ use axum::http::Method;
 use scp_model::{
     Actor, Command, Kind, Report, ResourceId, ResourceKey, Subject,
     command::AssignMember,
-    database::Database,
+    database::{Database, Engine},
     fact::{MemberFact, MemberRun},
 };
 use serde_json::{Value, json};
@@ -76,6 +76,9 @@ async fn an_exports_copy_is_of_its_instant_takes_no_quota_and_ends_with_its_down
     let to = state.spec_of::<Database>(id).and_then(|copy| copy.from.as_ref()?.to);
     assert_eq!(json!(to.map(scp_client::v1::Time)), request["copy"]["at"]);
     assert!(state.saved_object(Subject::Resource(ResourceKey { kind: Kind::Database, id })).is_none());
+
+    let is_mariadb = state.spec_of::<Database>(id).is_some_and(|copy| copy.engine == Engine::Mysql);
+    assert_eq!(state.is_quiet(Subject::Resource(ResourceKey { kind: Kind::Database, id })), is_mariadb);
 
     serve(&city, id);
     assert_eq!(renew(&city, id).await["is_ready"], true);

@@ -20,7 +20,7 @@ use self::{changes::Changed, users::UserCommand};
 use super::{Shown, Verb, run as run_verb};
 use crate::{
     app::App,
-    commands::vm::explain,
+    commands::{object::activation, vm::explain},
     error::{CliError, Exit, Result},
     moment::moment,
     output::fields,
@@ -221,6 +221,7 @@ async fn create(mut order: DatabaseCreate, is_protected: bool, app: &App) -> Res
                 [("name", made.database.name.clone()), ("id", made.database.id.clone())]
                     .into_iter()
                     .chain(made.database.spec.details())
+                    .chain(made.database.quiet.then(|| activation::row("databases", &made.database.name)))
                     .chain([("url", address), ("password", made.password.clone())]),
             );
 

@@ -239,8 +239,9 @@ impl Change<'_> {
 
         let created_at = self.now();
         let last_app = self.state.last_app_of_origin(&spec, project).map(Box::new);
-        let is_copy = matches!(&spec, Spec::Database(database) if database.from.is_some());
-        let is_quiet = is_copy && self.state.level >= scp_model::Level::FIFTH;
+        // PostgreSQL starts nothing by itself, so its copy needs no activation.
+        let has_copied_events = matches!(&spec, Spec::Database(copy) if copy.from.is_some() && copy.engine == scp_model::database::Engine::Mysql);
+        let is_quiet = has_copied_events && self.state.level >= scp_model::Level::FIFTH;
         let resource = Resource {
             id,
             name: name.clone(),

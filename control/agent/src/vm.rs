@@ -117,6 +117,8 @@ pub(crate) struct Parts {
     pub(crate) has_boot_volume: bool,
     pub(crate) volumes: Vec<VolumeDisk>,
     pub(crate) cards: Vec<Card>,
+    /// A quiet VM without ports must not get QEMU's user-mode network, which no rule filters.
+    pub(crate) is_quiet: bool,
     pub(crate) nested_virtualisation: bool,
     pub(crate) firmware: Firmware,
     pub(crate) devices: VmDevices,
@@ -131,6 +133,7 @@ pub(crate) fn order(vm: &Vm, epoch: Epoch, parts: Parts) -> EnsureVm {
         has_boot_volume,
         volumes,
         cards,
+        is_quiet,
         nested_virtualisation,
         firmware,
         devices,
@@ -163,7 +166,7 @@ pub(crate) fn order(vm: &Vm, epoch: Epoch, parts: Parts) -> EnsureVm {
         firmware,
         reboots: spec.reboots,
         is_paused: vm.control.is_paused,
-        has_only_cards: vm.control.has_lost_port,
+        has_only_cards: vm.control.has_lost_port || is_quiet,
         devices,
     }
 }

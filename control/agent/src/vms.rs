@@ -203,6 +203,7 @@ impl<'a> Round<'a> {
             has_boot_volume: self.state.boot_volume_of(vm.id).is_some(),
             volumes: volumes.into_iter().map(|(_, disk)| disk).collect(),
             cards: crate::network::cards(self.state, vm),
+            is_quiet: self.state.is_quiet(Subject::Vm(vm.id)),
             nested_virtualisation,
             firmware: self.state.firmware_of(&vm.spec),
             devices: self.devices(vm, cpu)?,

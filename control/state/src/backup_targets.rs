@@ -7,6 +7,7 @@
 //! | `due` | which backups and which maintenance are due |
 //! | `expiry` | which backups expire |
 //! | `lines` | which city may write to a target, and whose backups are this city's history |
+//! | `moments` | whether a database gets the requested moment, and which ones are nearest |
 //! | `points` | which backups a restore uses |
 //! | `proofs` | which services get a test restore |
 //! | `recovery` | which backup each lost object returns to |
@@ -16,6 +17,7 @@ mod due;
 mod expiry;
 mod items;
 mod lines;
+mod moments;
 mod namesakes;
 mod points;
 mod proofs;
@@ -41,6 +43,7 @@ use scp_model::{
 pub(crate) use self::rows::BackupRow;
 pub use self::{
     due::{DueItem, ItemStanding},
+    moments::misses_moment,
     points::{BackupHistory, RestorePoint, RestoreQuery, Unresolved},
     recovery::{ChosenBackup, LostObject, RecoverySource},
 };

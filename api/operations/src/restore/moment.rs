@@ -1,4 +1,4 @@
-//! A database is restored to the requested moment, or not at all. Other objects have discrete restore points.
+//! Gets a database's requested moment into the target, or refuses the restore.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use scp_client::{
 };
 use scp_model::{
     Actor, Command, Level, Proposal, RequestId, Subject, Text, Timestamp,
-    backup::target::{ReportTarget, RepositoryReport, SavedKind, TargetReport},
+    backup::target::{ReportTarget, RepositoryReport, TargetReport},
     database::{BACKUP_RETENTION_MS, Database},
 };
-use scp_state::State;
+use scp_state::backup_targets::misses_moment;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
@@ -26,7 +26,7 @@ const SHIPPED_WITHIN: Duration = Duration::from_secs(25);
 impl Request {
     /// Whether this is the restore of a database that would give another moment than `to`.
     pub fn misses(&self, to: Timestamp) -> bool {
-        self.object.kind == SavedKind::Database && self.point.at != to
+        misses_moment(self.object.kind, self.point.at, to)
     }
 
     /// Whether the database exists, and the moment is within the retention of its backups on the city's servers.
@@ -43,28 +43,12 @@ impl Request {
         !resource.is_trashed() && !state.lacks_data(subject) && (start..=now).contains(&to)
     }
 
-    /// The last moment before `to` and the first after it that the targets have of the database.
-    fn nearest(&self, state: &State, to: Timestamp) -> (Option<Timestamp>, Option<Timestamp>) {
-        let mut earlier = None;
-        let mut later = Vec::new();
-        for history in state.backup_histories(self.project) {
-            for entry in history.intact(self.object.subject) {
-                if entry.backup.earliest() > to {
-                    later.push(entry.backup.earliest());
-                } else {
-                    earlier = earlier.max(Some(entry.backup.at.min(to)));
-                }
-            }
-        }
-        (earlier, later.into_iter().min())
-    }
-
     /// Whether only the living database has the moment, and its log can be sent to the target.
     fn can_ship_log(&self, call: &Call, to: Timestamp) -> bool {
         let state = &call.state;
         let key = self.repository();
         let now = call.cluster().now();
-        let (_, later) = self.nearest(state, to);
+        let (_, later) = state.nearest_moments(self.project, self.object.subject, to);
         let can_send = state.level >= Level::FIFTH
             && state.sending_hold(&key, now).is_none()
             && state.backup_writer(&key, now).is_some();
@@ -118,7 +102,7 @@ impl Request {
         let copy = body.new_name.as_ref().map(|name| format!(" --as {name}")).unwrap_or_default();
         let restore = |at: Timestamp| format!("scpctl restore db {id} --to {}{copy}", Time(at));
 
-        let (earlier, later) = self.nearest(&call.state, to);
+        let (earlier, later) = call.state.nearest_moments(self.project, self.object.subject, to);
         let mut remedies = Vec::new();
         remedies.extend(earlier.map(|at| texts::restore_nearest_earlier_moment().colon(&restore(at))));
         remedies.extend(later.map(|at| texts::restore_nearest_later_moment().colon(&restore(at))));

@@ -196,7 +196,16 @@ pub fn seeds() -> Result<Counts> {
     simulate(&["--data-faults", "--seeds", "0..200"])?;
     simulate(&["--slow", "--seeds", "0..200"])?;
     simulate(&["--departures", "--seeds", "0..200"])?;
-    simulate(&["--apps", "--seeds", "0..200"])
+    simulate(&["--apps", "--seeds", "0..200"])?;
+    run_counted(&mut cargo(&[
+        "test",
+        "--locked",
+        "--workspace",
+        "--test",
+        "backup_histories",
+        "--",
+        "--ignored",
+    ]))
 }
 
 fn simulate(words: &[&str]) -> Result<Counts> {

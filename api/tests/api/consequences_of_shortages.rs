@@ -90,6 +90,23 @@ async fn new_data_names_the_servers_that_it_waits_for() {
 }
 
 #[tokio::test]
+async fn new_data_does_not_count_on_a_server_without_room() {
+    let (city, nodes) = three().await;
+    report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
+    {
+        let mut state = city.cluster.state.lock().expect("no panic");
+        let profile = &mut state.nodes.get_mut(&nodes[2]).expect("it has joined").profile;
+        profile.capacity.disk_mib = profile.reserved.disk_mib + 1;
+    }
+
+    let volume = json!({ "name": "data", "size_mib": 64, "replicas": 3 });
+    let lines = dry_run(&city, "member", "POST /v1/volumes", volume).await;
+    assert_has(&lines, "creates: Volume data gets only 2 of its 3 replicas, and waits");
+    let lines = dry_run(&city, "member", "POST /v1/databases", ledger(3)).await;
+    assert_has(&lines, "creates: Database ledger gets only 2 of its 3 members, and waits");
+}
+
+#[tokio::test]
 async fn a_drain_names_the_server_whose_return_prevents_a_stop() {
     let (city, nodes) = three().await;
     run_ledger(&city, &nodes).await;

@@ -7,6 +7,7 @@ use scp_model::{
     resource::Of,
     unit::sandbox::Power,
 };
+use scp_state::feasibility;
 use scp_workflow::text::mib;
 
 use super::{
@@ -119,7 +120,13 @@ fn report_restart(out: &mut Report<'_>, id: ResourceId, spec: &Database) {
 fn report_missing_servers(out: &mut Report<'_>, row: &SpecRow<'_, Database>) {
     let Some(new) = row.new else { return };
     let database = out.resource(Kind::Database, row.id);
-    let servers = servers_for(out.after, Unit::Member(row.id));
+    let after = out.after;
+    let Some(status) = after.storage.databases.get(&row.id) else { return };
+    let servers = servers_for(after, Unit::Member(row.id), |node, room| {
+        // The engine is checked before the room, so a missing engine would hide a shortage.
+        feasibility::shortage(after.member_needs(new.resources, Some(node.id)), room)
+            .or_else(|| feasibility::obstacle_of_member(after, row.id, new, status, node, room))
+    });
 
     if servers < usize::from(new.members) && row.old.is_none_or(|old| old.members < new.members) {
         let effect = if row.old.is_some() { Effect::Changes } else { Effect::Creates };

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use scp_api_core::authorize::Action;
-use scp_model::{NodeId, Subject, Unit, health::impact::Departure, node::Node, texts as terms};
-use scp_state::State;
+use scp_model::{
+    NodeId, Subject, Unit, health::impact::Departure, node::Node, texts as terms, unit::explain::Obstacle,
+};
+use scp_state::{State, feasibility::Room};
 
 use super::{Effect, Object, Report, tables::rows};
 use crate::{texts, v1::ServiceEffect, view::impact};
@@ -64,8 +66,16 @@ pub(super) fn report_departure(out: &mut Report<'_>, node: NodeId, departure: De
     }
 }
 
-/// Number of servers that are up, and have or accept a volume's replica or a database's member.
-pub(super) fn servers_for(state: &State, unit: Unit) -> usize {
-    let is_open = |node: &&Node| node.schedulable || state.units_on(node.id).any(|held| held == unit);
+/// Number of servers that are up, and have a volume's replica or a database's member, or accept one and have room for it.
+pub(super) fn servers_for(
+    state: &State,
+    unit: Unit,
+    obstacle: impl Fn(&Node, Room) -> Option<Obstacle>,
+) -> usize {
+    // Other obstacles can pass by themselves, such as an engine that the city has yet to build.
+    let lacks_room =
+        |node: &Node| obstacle(node, Room::of(state, node)).is_some_and(|found| found.is_shortage());
+    let holds = |node: &Node| state.units_on(node.id).any(|held| held == unit);
+    let is_open = |node: &&Node| holds(node) || node.schedulable && !lacks_room(node);
     state.nodes_up().filter(is_open).count()
 }

@@ -4,6 +4,7 @@ use scp_model::{
     Kind, ResourceId, Subject, Unit,
     volume::{Contents, Volume},
 };
+use scp_state::feasibility;
 use scp_workflow::text::mib;
 
 use super::{
@@ -74,7 +75,10 @@ pub(super) fn report(out: &mut Report<'_>) {
 /// Reports a volume that newly needs more servers than can take its replicas.
 fn report_missing_servers(out: &mut Report<'_>, row: &SpecRow<'_, Volume>) {
     let Some(new) = row.new else { return };
-    let servers = servers_for(out.after, Unit::Replica(row.id));
+    let after = out.after;
+    let servers = servers_for(after, Unit::Replica(row.id), |node, room| {
+        feasibility::obstacle_of_replica(after, row.id, new, node, room)
+    });
 
     if servers < usize::from(new.replicas) && row.old.is_none_or(|old| old.replicas < new.replicas) {
         let volume = out.resource(Kind::Volume, row.id);

@@ -4,7 +4,9 @@ import { test } from "node:test";
 import { build } from "esbuild";
 
 const modules = ["forms/model", "forms/remarks", "health/Checklist", "screens/balancers", "screens/vm-forms"];
-const contents = [...modules, "i18n/words", "ui/notices", "ui/Verdict"].map((it) => `export * from "./src/${it}";`);
+const contents = [...modules, "i18n/words", "ui/folded", "ui/notices", "ui/Verdict"].map(
+  (it) => `export * from "./src/${it}";`,
+);
 const { outputFiles } = await build({
   stdin: { contents: contents.join(""), resolveDir: "." },
   bundle: true,
@@ -52,6 +54,13 @@ test("a refusal has the API's name of a field only on request", () => {
   const error = { problem: { detail: "", invalid: [{ field: "without_user", why: "shop logs in as it" }] } };
   assert.match(textOf(ui.Problem({ error })), /^shop logs in as it/i);
   assert.match(textOf(ui.Problem({ error, namesFields: true })), /^without_user: /);
+  assert.match(textOf(ui.Problem({ error, labels: { without_user: "User" } })), /^User: shop/);
+  assert.match(textOf(ui.ExpectedRefusal({ error: { problem: error.problem }, fields: [] })), /^shop logs in as it/i);
+});
+
+test("a list never folds a single item", () => {
+  assert.deepEqual(ui.folded([1, 2, 3], 2), { shown: [1, 2, 3], more: 0 });
+  assert.deepEqual(ui.folded([1, 2, 3, 4], 2), { shown: [1, 2], more: 2 });
 });
 
 test("the checklist unticks the alert address when its mail has no relay", () => {

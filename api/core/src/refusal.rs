@@ -33,6 +33,11 @@ const NAMED_MAX: usize = 3;
 /// The same for a list of objects that the caller has to work through.
 const USERS_NAMED_MAX: usize = 10;
 
+/// How many of `count` items a list names. A rest of one would take as much room as its name.
+fn named_count(count: usize, named_max: usize) -> usize {
+    if count > named_max + 1 { named_max } else { count }
+}
+
 impl Call {
     /// The remedy for a project whose files have reached its share of a server's disk.
     pub(crate) fn how_to_free_space(&self, project: ProjectId) -> Text {
@@ -134,7 +139,7 @@ impl Call {
     fn named(&self, subjects: BTreeSet<Subject>) -> Option<Text> {
         let seen = subjects.iter().filter(|subject| self.sees(**subject));
         let titles = seen.filter_map(|subject| title(&self.state, *subject));
-        let titles: Vec<Text> = titles.take(USERS_NAMED_MAX).collect();
+        let titles: Vec<Text> = titles.take(named_count(subjects.len(), USERS_NAMED_MAX)).collect();
         if titles.is_empty() {
             return None;
         }
@@ -234,8 +239,10 @@ impl Call {
             return problem.reason(reason).remedy(format!("Eject it first: scpctl vm eject {name}"));
         }
 
-        let mut names: Vec<String> = seen.iter().take(NAMED_MAX).map(|vm| vm.spec.name.to_string()).collect();
-        let more = seen.len() + hidden.len() - names.len();
+        let count = seen.len() + hidden.len();
+        let mut names: Vec<String> =
+            seen.iter().take(named_count(count, NAMED_MAX)).map(|vm| vm.spec.name.to_string()).collect();
+        let more = count - names.len();
         if more > 0 {
             names.push(format!("{more} more"));
         }

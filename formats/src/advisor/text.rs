@@ -77,7 +77,8 @@ impl Analysis {
 
 fn add_group(subject: Subject, findings: &[&Observation], shown_max: usize, lines: &mut Vec<String>) {
     lines.push(format!("  {}", subject.title()));
-    let shown = &findings[..findings.len().min(shown_max)];
+    let is_folded = findings.len().saturating_sub(shown_max) > 1;
+    let shown = if is_folded { &findings[..shown_max] } else { findings };
     for (position, finding) in shown.iter().enumerate() {
         let place = finding.place();
         lines.push(format!("    {place}{}{}", if place.is_empty() { "" } else { ": " }, finding.message));
@@ -89,7 +90,7 @@ fn add_group(subject: Subject, findings: &[&Observation], shown_max: usize, line
         }
     }
 
-    if findings.len() > shown_max {
+    if is_folded {
         lines.push(format!("    and {} more; --output json lists all", findings.len() - shown_max));
     }
 }

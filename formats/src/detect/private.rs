@@ -96,7 +96,8 @@ fn not_served(kind: Private, others: &[&str]) -> Text {
         return reason;
     }
 
-    let (shown, more) = others.split_at(others.len().min(NAMES_MAX - 1));
+    let named = if others.len() > NAMES_MAX { NAMES_MAX - 1 } else { others.len() };
+    let (shown, more) = others.split_at(named);
     let shown = shown.join(", ");
     let files = match more.len() {
         0 => shown.into(),

@@ -266,7 +266,7 @@ function Editor({ form: declared, opened, onDone, onCancel }: EditorProps & { op
         <div class="preview stack" ref={remarks} aria-live="polite" aria-busy={isDue}>
           {warning && <div class="notice warn">{warning}</div>}
           {preview && <Consequences of={preview} />}
-          {expected && !error && <ExpectedRefusal fields={fields} error={expected} namesFields={!!form.run} />}
+          {expected && !error && <ExpectedRefusal fields={fields} error={expected} />}
           {held && (
             <p class="notice warn held" ref={reveal}>
               {held}
@@ -282,7 +282,7 @@ function Editor({ form: declared, opened, onDone, onCancel }: EditorProps & { op
           />
         )}
         {command && <Command label={t("The same on the command line")} line={commandLine(command)} />}
-        {error && <Refusal fields={fields} error={error} namesFields={!!form.run} />}
+        {error && <Refusal fields={fields} error={error} />}
         {error && submission.uncertain && (
           <p class="notice warn" ref={reveal}>
             {t("The change may have been made. You can submit this form again, unchanged.")}

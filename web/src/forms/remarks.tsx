@@ -45,10 +45,9 @@ const isAtFields = (error: ApiError, fields: Entry[]) =>
 interface RefusalProps {
   fields: Entry[];
   error: ApiError;
-  namesFields?: boolean;
 }
 
-export function Refusal({ fields, error, namesFields }: RefusalProps) {
+export function Refusal({ fields, error }: RefusalProps) {
   const isExplained = isAtFields(error, fields);
   const summary = isExplained ? t("Correct the marked fields.") : error.problem.code === "no_quorum" && t("No quorum");
   return (
@@ -63,17 +62,15 @@ export function Refusal({ fields, error, namesFields }: RefusalProps) {
           {summary}
         </p>
       ) : (
-        <Problem error={unclaimed(error, fields)} namesFields={namesFields} />
+        <Problem error={unclaimed(error, fields)} />
       )}
     </div>
   );
 }
 
 /** The refusal that a submission would get, unless the fields show it. */
-export const ExpectedRefusal = ({ fields, error, namesFields }: RefusalProps) =>
-  isAtFields(error, fields) ? null : (
-    <Problem error={unclaimed(error, fields)} role="status" namesFields={namesFields} />
-  );
+export const ExpectedRefusal = ({ fields, error }: RefusalProps) =>
+  isAtFields(error, fields) ? null : <Problem error={unclaimed(error, fields)} role="status" />;
 
 const UNFOLDED_MAX = 6;
 

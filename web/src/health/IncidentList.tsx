@@ -10,6 +10,7 @@ import { href } from "../route";
 import { addServer } from "../screens/server-forms";
 import type { Workload } from "../screens/workloads";
 import { ActionButton, type Offered } from "../ui/Actions";
+import { folded } from "../ui/folded";
 import { Said } from "../ui/notices";
 import { Ago, Link, ManualLink, Phase } from "../ui/parts";
 import { type Incident, incidentsOf, isCritical, isPlanned, LOST, subjectOf } from "./incidents";
@@ -37,13 +38,15 @@ const PAGES: Record<string, [Label, () => boolean]> = {
   settings: ["Settings", may.administer],
 };
 
-const More = ({ of }: { of: unknown[] }) =>
-  of.length > SHOWN_MAX ? <li class="muted">{t("and {count} more", { count: of.length - SHOWN_MAX })}</li> : null;
+function More({ of }: { of: unknown[] }) {
+  const { more } = folded(of, SHOWN_MAX);
+  return more > 0 ? <li class="muted">{t("and {count} more", { count: more })}</li> : null;
+}
 
 /** A caller who may not open a service gets its id in place of its name. */
 export const Problems = ({ of }: { of: Api["ServiceProblem"][] }) => (
   <ul class="affected">
-    {of.slice(0, SHOWN_MAX).map((it) => (
+    {folded(of, SHOWN_MAX).shown.map((it) => (
       <li key={it.id}>
         {it.name === it.id ? it.id : <Link to={ROUTES[it.kind]} item={it} />} <Phase of={it.state} />{" "}
         <span class="muted">
@@ -69,7 +72,7 @@ function Effects({ incident: { problems, moved } }: { incident: Incident }) {
         <div class="moved">
           <h3>{t("Moved, and working again")}</h3>
           <ul class="affected">
-            {moved.slice(0, SHOWN_MAX).map(({ kind, item, node }) => (
+            {folded(moved, SHOWN_MAX).shown.map(({ kind, item, node }) => (
               <li key={item.id}>
                 <Link to={`${kind}s`} item={item} />{" "}
                 <span class="muted">

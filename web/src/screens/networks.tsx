@@ -12,6 +12,7 @@ import { switchField } from "../forms/settings";
 import { t } from "../i18n";
 import { word } from "../i18n/words";
 import { eventsTab } from "../ui/Events";
+import { folded } from "../ui/folded";
 import { screenOf } from "../ui/kind";
 import { lazy } from "../ui/lazy";
 import { Command, Loaded, Problem, Said } from "../ui/notices";
@@ -176,7 +177,7 @@ function Diagram({ item }: { item: Network }) {
         <Loaded from={attached}>
           {(boxes) => (
             <ul>
-              {boxes.slice(0, BOXES_MAX).map((it, at) => (
+              {folded(boxes, BOXES_MAX).shown.map((it, at) => (
                 <li key={at} class="box">
                   <span>
                     <span class="muted">{word(it.kind)}</span> <Link to={`${it.kind}s`} item={it.item} />
@@ -189,8 +190,8 @@ function Diagram({ item }: { item: Network }) {
                   )}
                 </li>
               ))}
-              {boxes.length > BOXES_MAX && (
-                <li class="box">{t("and {count} more", { count: boxes.length - BOXES_MAX })}</li>
+              {folded(boxes, BOXES_MAX).more > 0 && (
+                <li class="box">{t("and {count} more", { count: folded(boxes, BOXES_MAX).more })}</li>
               )}
               {boxes.length === 0 && <li class="box muted">{t("Nothing is connected yet.")}</li>}
             </ul>
@@ -235,9 +236,10 @@ function Trace({ item }: { item: Network }) {
   const submit = (event: Event) => {
     event.preventDefault();
     const packet = protocol === "icmp" ? protocol : `${protocol}:${port}`;
+    const labels = { from: t("From"), to: t("To"), packet: t("Port") };
     get<Api["NetworkTrace"]>(url("/v1/network-trace", { from, to, packet, project })).then(
       (trace) => setResult(<Verdict trace={trace} />),
-      (error) => setResult(<Problem error={asApiError(error)} namesFields />),
+      (error) => setResult(<Problem error={asApiError(error)} labels={labels} />),
     );
   };
   const target = protocol === "icmp" ? to || "TO" : `${to.includes(":") ? `[${to}]` : to || "TO"}:${port}`;

@@ -10,6 +10,7 @@ import { t } from "../i18n";
 import { mib } from "../i18n/format";
 import { phase, word } from "../i18n/words";
 import { href } from "../route";
+import { folded } from "../ui/folded";
 import { Link, Meter, Phase, Section } from "../ui/parts";
 import { shownPhase } from "../ui/Verdict";
 
@@ -66,9 +67,10 @@ const SHOWN_MAX = 12;
 
 export function WorkloadList({ workloads, limit = SHOWN_MAX }: { workloads: Workload[]; limit?: number }) {
   if (workloads.length === 0) return <p class="muted">{t("Nothing runs here.")}</p>;
+  const list = folded(workloads, limit);
   return (
     <ul class="workloads">
-      {workloads.slice(0, limit).map((it, at) => (
+      {list.shown.map((it, at) => (
         <li key={at}>
           <span class={`dot ${phase(shown(it)).tone}`} />
           <span>
@@ -77,7 +79,7 @@ export function WorkloadList({ workloads, limit = SHOWN_MAX }: { workloads: Work
           <span class="muted">{phase(shown(it)).text}</span>
         </li>
       ))}
-      {workloads.length > limit && <li class="muted">{t("and {count} more", { count: workloads.length - limit })}</li>}
+      {list.more > 0 && <li class="muted">{t("and {count} more", { count: list.more })}</li>}
     </ul>
   );
 }

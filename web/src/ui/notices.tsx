@@ -62,11 +62,13 @@ export const FieldFault = ({ why, remedy }: Api["InvalidField"]) => (
 interface ProblemProps {
   error: ApiError;
   role?: "alert" | "status";
-  /** The request comes from a file or a query whose keys the user knows. Elsewhere the API's names mean nothing to them. */
+  /** The request comes from a file whose keys the user knows. Elsewhere the API's names mean nothing to them. */
   namesFields?: boolean;
+  /** The labels of the request's fields, where no form shows a fault at its field. */
+  labels?: Record<string, string>;
 }
 
-export function Problem({ error, role = "alert", namesFields }: ProblemProps) {
+export function Problem({ error, role = "alert", namesFields, labels }: ProblemProps) {
   const { title, detail, reason, remedy, invalid, status } = error.problem;
   return (
     <div class="notice bad" role={role}>
@@ -84,6 +86,7 @@ export function Problem({ error, role = "alert", namesFields }: ProblemProps) {
       )}
       {invalid?.map((it) => (
         <p key={it.field}>
+          {labels?.[it.field] && `${labels[it.field]}: `}
           {namesFields && (
             <>
               <code>{it.field}</code>:{" "}

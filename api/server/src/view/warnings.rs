@@ -73,7 +73,9 @@ pub(super) fn plural(count: u64, noun: Noun) -> Text {
 
 /// Formats the first few names, and how many more there are.
 pub(super) fn named(names: &[impl Display]) -> Text {
-    let (first, more) = names.split_at(names.len().min(NAMED_MAX));
+    // A count of one would take as much room as its name.
+    let shown = if names.len() > NAMED_MAX + 1 { NAMED_MAX } else { names.len() };
+    let (first, more) = names.split_at(shown);
     let first = Text::list(first);
     if more.is_empty() { first } else { terms::more(&first, &more.len()) }
 }

@@ -74,7 +74,7 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
         return Ok(());
     }
 
-    if paths.len() > PATHS_NAMED_MAX {
+    if paths.len() > PATHS_NAMED_MAX + 1 {
         let more = paths.len() - PATHS_NAMED_MAX;
         paths.truncate(PATHS_NAMED_MAX);
         paths.push(format!("{more} more"));

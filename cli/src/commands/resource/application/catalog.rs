@@ -153,7 +153,8 @@ fn summary(omitted: &[Omitted]) -> Vec<String> {
 
     let mut lines = Vec::new();
     for (reason, paths) in by_reason {
-        let (named, others) = paths.split_at(paths.len().min(NAMED_MAX));
+        let shown = if paths.len() > NAMED_MAX + 1 { NAMED_MAX } else { paths.len() };
+        let (named, others) = paths.split_at(shown);
         let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
         lines.push(format!("{reason}: {}{more}", named.join(", ")));
     }

@@ -402,9 +402,9 @@ fn refusal(steps: &[Step]) -> Report {
         format!("conflict: the package changes {}, which the application has {verb}", step.path.0.display())
     };
 
-    let named =
-        conflicts.iter().take(CONFLICTS_NAMED_MAX).map(|conflict| conflict.path.0.display().to_string());
-    let more = conflicts.len().checked_sub(CONFLICTS_NAMED_MAX).filter(|more| *more > 0);
+    let shown = if conflicts.len() > CONFLICTS_NAMED_MAX + 1 { CONFLICTS_NAMED_MAX } else { conflicts.len() };
+    let named = conflicts.iter().take(shown).map(|conflict| conflict.path.0.display().to_string());
+    let more = conflicts.len().checked_sub(shown).filter(|more| *more > 0);
     let named: Vec<String> = named.chain(more.map(|more| format!("{more} more"))).collect();
     let refusal = format!(
         "the package and the application have changed the same files. Add --conflicts package or --conflicts keep; \

@@ -119,6 +119,8 @@ pub enum Outcome {
     /// The reports of the pools that have had requests, by name.
     Traffic(BTreeMap<String, Traffic>),
     Refused(scp_model::verdict::DatabaseRefusal),
+    /// The host name is new, and the router has no certificate for it yet.
+    CertificateAwaited,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@
 //! response to their codes and parameters. A parameter that is a phrase itself has an entry of its own.
 //!
 //! The codes are those of the texts that the handler wrote out ([`Codes::record`]). A sentence without a code stays English.
+//! The operating system words its errors itself, so the common ones are known by their English.
 
 use axum::{
     body::{Body, HttpBody, to_bytes},
@@ -14,10 +15,10 @@ use axum::{
 };
 use scp_backend::Consistency;
 use scp_client::v1::PROBLEM_JSON;
-use scp_model::message::Codes;
+use scp_model::{Text, message::Codes};
 use serde_json::Value;
 
-use crate::shared::Server;
+use crate::{shared::Server, texts};
 
 pub(crate) const MESSAGES_HEADER: &str = "x-scp-messages";
 /// Maximum size of a response that gets message codes. Larger responses and streams pass unchanged.
@@ -40,6 +41,10 @@ pub async fn add_codes(State(server): State<Server>, request: Request, next: Nex
 
     if let Ok(local) = server.shared.cluster.read(Consistency::Stale).await {
         written.record(|| local.state.report_codes());
+    }
+
+    for error in system_errors() {
+        written.merge(error.codes());
     }
 
     let (mut parts, body) = response.into_parts();
@@ -74,6 +79,25 @@ pub(crate) fn report_codes_in(json: &[u8]) {
     if let Ok(Coded { coded }) = serde_json::from_slice(json) {
         coded.report();
     }
+}
+
+fn system_errors() -> Vec<Text> {
+    vec![
+        texts::os_not_permitted(),
+        texts::os_no_such_file(),
+        texts::os_input_output(),
+        texts::os_permission_denied(),
+        texts::os_no_space(),
+        texts::os_read_only(),
+        texts::os_broken_pipe(),
+        texts::os_address_in_use(),
+        texts::os_network_unreachable(),
+        texts::os_connection_reset(),
+        texts::os_not_connected(),
+        texts::os_timed_out(),
+        texts::os_connection_refused(),
+        texts::os_no_route(),
+    ]
 }
 
 fn is_small_json(response: &Response) -> bool {
@@ -164,6 +188,15 @@ mod tests {
         let found = coded(&error);
         assert_eq!(found[error.to_string()]["code"], "city_has_no_quorum_why");
         assert_eq!(found[why.as_str()]["code"], "took_too_long");
+    }
+
+    #[test]
+    fn system_errors_are_worded_as_the_system_words_them() {
+        let worded: Vec<String> =
+            (1..134).map(|number| std::io::Error::from_raw_os_error(number).to_string()).collect();
+        for error in system_errors() {
+            assert!(worded.contains(&error.to_string()), "{error}");
+        }
     }
 
     #[test]

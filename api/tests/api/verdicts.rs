@@ -98,3 +98,32 @@ async fn a_share_and_a_load_balancer_have_a_verdict_and_a_plain_volume_has_none(
     assert_eq!(verdict(&city, "volumes", "disk").await, Value::Null);
     assert_eq!(verdict(&city, "load-balancers", "front").await["cause"], "idle");
 }
+
+#[tokio::test]
+async fn a_starting_load_balancer_says_what_it_waits_for() {
+    let city = FakeCity::new().await;
+    run_vm(&city).await;
+    let balancer = json!({ "name": "front", "protocol": "http", "settings": { "add_members": ["web"] } });
+    city.post("member", "/v1/load-balancers", balancer).await.ok();
+    set_probes(&city, |target| match target {
+        Target::Member { .. } => Some(Outcome::Failed("it returns 500".into())),
+        _ => Some(Outcome::Passed),
+    });
+
+    let verdict = verdict(&city, "load-balancers", "front").await;
+    assert_eq!(verdict["state"], "starting");
+    assert_eq!(verdict["reason"], "it is being started (it waits for a member to pass its health check)");
+}
+
+#[tokio::test]
+async fn a_new_host_name_without_its_certificate_is_no_failure() {
+    let (city, _) = shop().await;
+    set_probes(&city, |target| match target {
+        Target::Visit { host: Some(_), .. } => Some(Outcome::CertificateAwaited),
+        _ => Some(Outcome::Passed),
+    });
+
+    let verdict = verdict(&city, "apps", "shop").await;
+    assert_eq!(verdict["state"], "starting");
+    assert!(verdict["reason"].to_string().contains("is getting a certificate for shop."), "{verdict}");
+}

@@ -522,7 +522,7 @@ fn state_with(paths: &Paths, supervisor: Option<rustix::process::Pid>) -> io::Re
 }
 
 /// Reads a state that a supervisor has written, with the codes of its cause.
-fn read_run(file: &Path, codes_file: &Path) -> io::Result<Option<InstanceRun>> {
+pub(crate) fn read_run(file: &Path, codes_file: &Path) -> io::Result<Option<InstanceRun>> {
     let mut run: Option<InstanceRun> = read_json(file)?;
     if let Some(InstanceRun::Unhealthy(why) | InstanceRun::Failed { why, .. }) = &mut run {
         // Ignore errors: without its codes, the sentence only stays English.

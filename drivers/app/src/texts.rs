@@ -2,4 +2,11 @@
 
 scp_model::catalogue! {
     share_not_mounted() = "its share is not mounted";
+    member_trouble(service, trouble) = "service {service} {trouble}";
+    member_not_ready(service) = "service {service} is not ready yet";
+    member_is_unhealthy(why) = "is unhealthy: {why}";
+    member_has_failed(why) = "has failed: {why}";
+    member_keeps_crashing(why) = "keeps crashing: {why}";
+    member_is_restarting(why) = "is restarting: {why}";
+    member_supervisor_ended() = "its supervisor has ended";
 }

@@ -86,14 +86,14 @@ impl Outcomes {
             now,
             pause: service.pause,
             dependencies: service.dependencies.iter().map(dependency).collect(),
-            checks: self.checks(state, service),
+            checks: self.checks(state, service, now),
             ways: self.ways(state, service),
             traffic: service.pool.iter().flat_map(|pool| self.traffic(state, pool)).collect(),
             serves_since: service.serves_since,
         }
     }
 
-    fn checks(&self, state: &State, service: &Service) -> Vec<Finding> {
+    fn checks(&self, state: &State, service: &Service, now: Timestamp) -> Vec<Finding> {
         let mut checks = match &service.probes {
             Ok(probes) => probes.iter().map(|probe| self.finding(state, probe)).collect(),
             Err(finding) => vec![finding.clone()],
@@ -102,7 +102,13 @@ impl Outcomes {
         let members: Vec<Finding> = service.members.iter().map(|probe| self.finding(state, probe)).collect();
         if !members.is_empty() && !members.contains(&Finding::Passed) {
             let unknown = members.into_iter().find(|member| matches!(member, Finding::Unknown(_)));
-            checks.push(unknown.unwrap_or(Finding::Failed(Cause::NoMember)));
+            let is_starting = service.pause.is_some_and(|pause| now < pause.until);
+            let cause = if is_starting {
+                Cause::Check(texts::balancer_awaits_member().into())
+            } else {
+                Cause::NoMember
+            };
+            checks.push(unknown.unwrap_or(Finding::Failed(cause)));
         }
 
         // The state can be out of date, so its account only explains a probe that has not passed.
@@ -172,6 +178,9 @@ impl Outcomes {
             (Target::Visit { host: Some(host), .. }, Outcome::CertificateUnfit) => {
                 Finding::Failed(Cause::CertificateUnfit { host: host.clone() })
             }
+            (Target::Visit { host: Some(host), .. }, Outcome::CertificateAwaited) => {
+                Finding::Pending(Cause::Check(texts::router_awaits_certificate(host).into()))
+            }
             (_, Outcome::Refused(refusal)) => Finding::Failed(Cause::DatabaseRefuses(refusal.clone())),
             (_, Outcome::Maintenance) => Finding::Failed(Cause::Maintenance),
             (_, Outcome::Failed(why)) => Finding::Failed(Cause::Check(why.into())),
@@ -187,6 +196,7 @@ impl Outcomes {
                 | Outcome::OutOfReach
                 | Outcome::CertificateExpired
                 | Outcome::CertificateUnfit
+                | Outcome::CertificateAwaited
                 | Outcome::Traffic(_),
             ) => no_result(),
         }

@@ -2,6 +2,8 @@
 
 mod requests;
 mod services;
+mod system;
 
 pub use requests::*;
 pub use services::*;
+pub use system::*;

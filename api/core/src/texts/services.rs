@@ -5,6 +5,8 @@ scp_model::catalogue! {
     city_has_no_further_server() = "the city has no further server";
     server_reaches_no_other_server() = "its server reaches no other server, and may be cut off from clients";
     guest_off_or_paused_because() = "its guest is off, or paused because of a disk error";
+    balancer_awaits_member() = "it waits for a member to pass its health check";
+    router_awaits_certificate(host) = "the router is getting a certificate for {host}";
     guest_booting() = "its guest is booting";
     returned_no_result(value) = "{value} returned no result";
     file_system_being_enlarged() = "its file system is being enlarged";

@@ -1,7 +1,7 @@
 //! Connects to a published address as a visitor does, and checks the certificate that is served there.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::{Arc, Mutex},
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -10,7 +10,10 @@ use std::{
 use anyhow::{Context, Result};
 use scp_backend::probe::{Outcome, Reach};
 use scp_router::CertificateInfo;
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{
+    net::TcpStream,
+    time::{Instant, timeout},
+};
 
 /// Time for a connection. It allows for a lost packet, and ends before `status` stops waiting.
 const CONNECTS_WITHIN: Duration = Duration::from_millis(2_500);
@@ -18,10 +21,26 @@ const CONNECTS_WITHIN: Duration = Duration::from_millis(2_500);
 const MAY_CONNECT_WITHIN: Duration = Duration::from_millis(200);
 /// A certificate's issuer may have a clock that is ahead of this server's.
 const CLOCK_SKEW_MS: u64 = 5 * 60_000;
+/// Time after the first visit to a host name in which its router gets a certificate.
+const ISSUED_WITHIN: Duration = Duration::from_secs(20);
 
-/// The addresses to which this process has connected. The city has few.
+/// What this process has visited.
 #[derive(Default, Clone)]
-pub(super) struct Reached(Arc<Mutex<BTreeSet<SocketAddr>>>);
+pub(super) struct Reached {
+    /// The addresses to which it has connected. The city has few.
+    addresses: Arc<Mutex<BTreeSet<SocketAddr>>>,
+    /// The first visit to each host name. The state does not know since when a route exists.
+    hosts: Arc<Mutex<BTreeMap<String, Instant>>>,
+}
+
+impl Reached {
+    /// Records a visit to `host`, and excuses a missing certificate while that name is new.
+    fn excuse(&self, host: &str, outcome: Outcome, now: Instant) -> Outcome {
+        let first = *scp_host::lock(&self.hosts).entry(host.to_owned()).or_insert(now);
+        let is_awaited = matches!(outcome, Outcome::CertificateUnfit) && now - first < ISSUED_WITHIN;
+        if is_awaited { Outcome::CertificateAwaited } else { outcome }
+    }
+}
 
 pub(super) async fn visit(
     reached: &Reached,
@@ -29,19 +48,19 @@ pub(super) async fn visit(
     host: Option<&str>,
     reach: Reach,
 ) -> Result<Outcome> {
-    let has_worked = scp_host::lock(&reached.0).contains(&address);
+    let has_worked = scp_host::lock(&reached.addresses).contains(&address);
     let is_expected = has_worked || reach == Reach::Expected;
     let limit = if is_expected { CONNECTS_WITHIN } else { MAY_CONNECT_WITHIN };
     let Ok(Ok(stream)) = timeout(limit, TcpStream::connect(address)).await else {
         return Ok(if is_expected { Outcome::Blocked { has_worked } } else { Outcome::OutOfReach });
     };
-    scp_host::lock(&reached.0).insert(address);
+    scp_host::lock(&reached.addresses).insert(address);
 
     let Some(host) = host else { return Ok(Outcome::Passed) };
     let served = scp_router::probe::served_certificate(stream, host).await;
     let served = served.with_context(|| format!("TLS with {address} failed"))?;
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis().try_into()?;
-    Ok(check_certificate(&served, host, now_ms))
+    Ok(reached.excuse(host, check_certificate(&served, host, now_ms), Instant::now()))
 }
 
 fn check_certificate(served: &CertificateInfo, host: &str, now_ms: u64) -> Outcome {
@@ -63,6 +82,21 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+
+    #[test]
+    fn only_a_new_host_name_may_lack_its_certificate() {
+        let reached = Reached::default();
+        let now = Instant::now();
+        let unfit = |host, at| reached.excuse(host, Outcome::CertificateUnfit, at);
+
+        assert_eq!(unfit("town.example", now), Outcome::CertificateAwaited);
+        assert_eq!(unfit("town.example", now + ISSUED_WITHIN), Outcome::CertificateUnfit);
+        assert_eq!(unfit("new.example", now + ISSUED_WITHIN), Outcome::CertificateAwaited);
+        assert_eq!(
+            reached.excuse("old.example", Outcome::CertificateExpired, now),
+            Outcome::CertificateExpired
+        );
+    }
 
     #[test]
     fn a_certificate_must_name_the_host_and_be_valid_now() {

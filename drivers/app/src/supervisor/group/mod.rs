@@ -43,8 +43,9 @@ use super::{
     prepare_files, relay,
 };
 use crate::{
+    driver::read_run,
     filesystem::{self, image_of, volumes},
-    layout::{Spec, read_json},
+    layout::{Paths, Spec, read_json},
     logs::Log,
 };
 
@@ -184,7 +185,10 @@ impl Group<'_> {
 
     fn write_report(&self, run: &InstanceRun, facts: &[ServiceFact]) -> io::Result<()> {
         replace(&self.instance.paths.service_facts(), &serde_json::to_vec(facts)?)?;
-        self.instance.report(run)
+        match run {
+            InstanceRun::Unhealthy(why) => self.instance.report(&self.instance.unhealthy(why)),
+            other => self.instance.report(other),
+        }
     }
 
     fn facts(&self) -> Vec<ServiceFact> {
@@ -250,10 +254,9 @@ impl Group<'_> {
         command.arg0(&spec.config.program).arg(COMMAND).arg(paths.spec()).kill_on_drop(true);
 
         let mut child = command.spawn()?;
-        let state = paths.state();
         let heartbeat = paths.heartbeat();
         tokio::select! {
-            () = self.follow(name, &mut child, &state) => {}
+            () = self.follow(name, &mut child, &paths) => {}
             () = until_silent(&heartbeat) => {}
         }
 
@@ -261,11 +264,11 @@ impl Group<'_> {
         scp_host::process::wait_for_end(&paths.pid()).await?;
         filesystem::release(&paths).await?;
         ignore_missing(fs::remove_file(paths.memory()))?;
-        read_json(&state)
+        read_run(&paths.state(), &paths.state_codes())
     }
 
     /// Returns when the child has ended, or has to be killed.
-    async fn follow(&self, name: &Name, child: &mut Child, state: &Path) {
+    async fn follow(&self, name: &Name, child: &mut Child, paths: &Paths) {
         let mut unsignalled = child.id().and_then(|pid| Pid::from_raw(pid as i32));
         loop {
             tokio::select! {
@@ -273,7 +276,7 @@ impl Group<'_> {
                 () = self.tick() => {}
             }
 
-            if let Ok(Some(run)) = read_json(state) {
+            if let Ok(Some(run)) = read_run(&paths.state(), &paths.state_codes()) {
                 self.roster.borrow_mut().observe(name, run, Instant::now());
             }
 

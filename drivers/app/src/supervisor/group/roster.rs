@@ -9,19 +9,23 @@ use std::{
 };
 
 use scp_model::{
-    Name,
+    Name, Text,
     app::{
         Program,
         order::{InstanceRun, Load},
         service::{Service, ServiceFact, ServicePhase as Phase, StartCondition},
     },
+    texts as terms,
     unit::sandbox::RestartPolicy,
 };
 use tokio::time::Instant;
 
-use crate::supervisor::{
-    failed,
-    web::{BACKOFF, STABLE_AFTER},
+use crate::{
+    supervisor::{
+        failed,
+        web::{BACKOFF, STABLE_AFTER},
+    },
+    texts,
 };
 
 /// A new release fails after this many consecutive crashes of one service. Many services exit until their
@@ -55,7 +59,7 @@ struct SupervisedService {
     restarts: u32,
     /// Number of consecutive crashes.
     crashes: u32,
-    last_failure: String,
+    last_failure: Text,
 }
 
 impl SupervisedService {
@@ -85,16 +89,16 @@ impl SupervisedService {
 
     /// Describes the service's problem, in words that follow its name in a message. The text stays the same
     /// during a crash loop, because each change would send a report to the leader.
-    fn trouble(&self) -> Option<String> {
-        let what = match self.phase {
-            Phase::Waiting | Phase::Completed => return None,
-            Phase::Unhealthy => "is unhealthy",
-            Phase::Failed => "has failed",
-            _ if self.crashes >= CRASH_LOOP => "keeps crashing",
-            Phase::Starting | Phase::Restarting if self.crashes > 0 => "is restarting",
-            Phase::Starting | Phase::Restarting | Phase::Running => return None,
-        };
-        Some(format!("{what}: {}", self.last_failure))
+    fn trouble(&self) -> Option<Text> {
+        let why = &self.last_failure;
+        match self.phase {
+            Phase::Waiting | Phase::Completed => None,
+            Phase::Unhealthy => Some(texts::member_is_unhealthy(why)),
+            Phase::Failed => Some(texts::member_has_failed(why)),
+            _ if self.crashes >= CRASH_LOOP => Some(texts::member_keeps_crashing(why)),
+            Phase::Starting | Phase::Restarting if self.crashes > 0 => Some(texts::member_is_restarting(why)),
+            Phase::Starting | Phase::Restarting | Phase::Running => None,
+        }
     }
 }
 
@@ -114,7 +118,7 @@ impl Roster {
                 has_run: false,
                 restarts: 0,
                 crashes: 0,
-                last_failure: String::new(),
+                last_failure: Text::default(),
             };
             members.insert(name, member);
         }
@@ -188,7 +192,7 @@ impl Roster {
             // Ignore the health of a one-shot service: a migration often uses a web server's image, and so
             // inherits its health check.
             InstanceRun::Unhealthy(why) if !member.is_one_shot => {
-                member.last_failure = why.into();
+                member.last_failure = why;
                 member.enter(Phase::Unhealthy, now);
             }
             InstanceRun::Healthy(_) | InstanceRun::Degraded(_) | InstanceRun::Unhealthy(_) => {
@@ -216,15 +220,12 @@ impl Roster {
         member.has_run |= is_success || matches!(last, Some(InstanceRun::Failed { exit_code: Some(_), .. }));
 
         let (why, will_restart) = match last {
-            Some(InstanceRun::Succeeded) => (
-                "the process exited with status 0".to_owned(),
-                policy == RestartPolicy::Always && !member.is_one_shot,
-            ),
-            Some(InstanceRun::Failed { why, exit_code: None }) => (why.into(), is_proven),
-            Some(InstanceRun::Failed { why, .. }) => {
-                (why.into(), policy != RestartPolicy::Never || is_recovering)
+            Some(InstanceRun::Succeeded) => {
+                (terms::process_exited(&0), policy == RestartPolicy::Always && !member.is_one_shot)
             }
-            _ => ("its supervisor has ended".to_owned(), true),
+            Some(InstanceRun::Failed { why, exit_code: None }) => (why, is_proven),
+            Some(InstanceRun::Failed { why, .. }) => (why, policy != RestartPolicy::Never || is_recovering),
+            _ => (texts::member_supervisor_ended(), true),
         };
 
         // Some workers exit regularly and expect a restart, so a clean exit is not a crash if the service had
@@ -268,11 +269,11 @@ impl Roster {
     }
 
     /// Describes the first problem among the services for which `counts` is true. The routed service comes first.
-    fn trouble(&self, counts: fn(&SupervisedService) -> bool) -> Option<String> {
+    fn trouble(&self, counts: fn(&SupervisedService) -> bool) -> Option<Text> {
         let mut names = self.routed.iter().chain(self.members.keys());
         names.find_map(|name| {
             let trouble = self.members.get(name).filter(|member| counts(member))?.trouble()?;
-            Some(format!("service {name} {trouble}"))
+            Some(texts::member_trouble(name, &trouble))
         })
     }
 
@@ -282,7 +283,7 @@ impl Roster {
         }
 
         let unready = self.members.iter().find(|(_, member)| !member.is_ready(now));
-        let unready = unready.map(|(name, _)| format!("service {name} is not ready yet"));
+        let unready = unready.map(|(name, _)| texts::member_not_ready(name));
         if unready.is_none() && !self.has_started {
             self.has_started = true;
             self.members.values_mut().for_each(|member| member.crashes = 0);
@@ -292,7 +293,7 @@ impl Roster {
             let fatal = self.trouble(|member| {
                 matches!(member.phase, Phase::Failed | Phase::Unhealthy) || member.crashes >= CRASHES_MAX
             });
-            return fatal.map_or(InstanceRun::Starting, |why| failed(why.into()));
+            return fatal.map_or(InstanceRun::Starting, failed);
         }
 
         let trouble = self.trouble(|_| true);
@@ -300,7 +301,7 @@ impl Roster {
             self.members.iter().filter(|&(name, _)| self.routed.as_ref().is_none_or(|routed| routed == name));
         let Some((_, serving)) = essential.find(|(_, member)| member.meets(StartCondition::Healthy)) else {
             let why = if self.has_served { trouble.or(unready) } else { trouble };
-            return why.map_or(InstanceRun::Starting, |why| InstanceRun::Unhealthy(why.into()));
+            return why.map_or(InstanceRun::Starting, InstanceRun::Unhealthy);
         };
         self.has_served |= self.has_started || trouble.is_some() || serving.is_settled(now);
 
@@ -310,7 +311,7 @@ impl Roster {
 
         let why = if self.has_started { trouble } else { trouble.or(unready) };
         match why {
-            Some(why) => InstanceRun::Degraded(why),
+            Some(why) => InstanceRun::Degraded(why.into()),
             // The load is used only for scaling, so report it as normal.
             None => InstanceRun::Healthy(Load::Normal),
         }
@@ -323,7 +324,10 @@ impl Roster {
             message: if member.is_held {
                 Some("waits while the application is quiet".to_owned())
             } else {
-                member.trouble().or_else(|| Some(format!("waits for {}", self.awaited(member)?)))
+                member
+                    .trouble()
+                    .map(String::from)
+                    .or_else(|| Some(format!("waits for {}", self.awaited(member)?)))
             },
             restarts: member.restarts,
             image: None,
@@ -420,6 +424,22 @@ mod tests {
 
         roster.observe(&worker, HEALTHY, now + STABLE_AFTER);
         assert_eq!(roster.state(now + STABLE_AFTER), HEALTHY);
+    }
+
+    #[test]
+    fn an_unhealthy_service_is_described_with_codes_down_to_its_cause() {
+        let now = Instant::now();
+        let (mut roster, worker) = roster(RestartPolicy::Always, now);
+        roster.observe(&worker, HEALTHY, now);
+        assert_eq!(roster.state(now), HEALTHY);
+
+        let web = Name::new("web").unwrap();
+        roster.observe(&web, InstanceRun::Unhealthy(terms::process_exited(&3)), now);
+        let InstanceRun::Unhealthy(why) = roster.state(now) else {
+            panic!("its routed service is unhealthy")
+        };
+        assert_eq!(why, "service web is unhealthy: the process exited with status 3");
+        assert_eq!(why.codes().of([why.as_str()]).messages().count(), 3);
     }
 
     #[test]

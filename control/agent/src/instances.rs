@@ -102,7 +102,7 @@ impl Round<'_> {
 fn clipped(run: InstanceRun) -> InstanceRun {
     match run {
         InstanceRun::Unhealthy(why) => InstanceRun::Unhealthy(report::message(why).into()),
-        InstanceRun::Degraded(why) => InstanceRun::Degraded(report::message(why)),
+        InstanceRun::Degraded(why) => InstanceRun::Degraded(report::message(why).into()),
         InstanceRun::Failed { why, exit_code } => {
             InstanceRun::Failed { why: report::message(why).into(), exit_code }
         }

@@ -524,7 +524,9 @@ fn state_with(paths: &Paths, supervisor: Option<rustix::process::Pid>) -> io::Re
 /// Reads a state that a supervisor has written, with the codes of its cause.
 pub(crate) fn read_run(file: &Path, codes_file: &Path) -> io::Result<Option<InstanceRun>> {
     let mut run: Option<InstanceRun> = read_json(file)?;
-    if let Some(InstanceRun::Unhealthy(why) | InstanceRun::Failed { why, .. }) = &mut run {
+    if let Some(InstanceRun::Unhealthy(why) | InstanceRun::Degraded(why) | InstanceRun::Failed { why, .. }) =
+        &mut run
+    {
         // Ignore errors: without its codes, the sentence only stays English.
         let codes: Codes = read_json(codes_file).ok().flatten().unwrap_or_default();
         *why = Text::with_codes(why.as_str(), codes.of([why.as_str()]));

@@ -73,7 +73,7 @@ pub fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Option<Stri
 /// Returns the reason if one of the application's services is failing while the application as a whole still serves requests.
 pub fn degraded(app: AppRecord<'_>) -> Option<String> {
     app.status.web_of(app.status.live?).find_map(|(_, instance)| match &instance.run {
-        InstanceRun::Degraded(why) => Some(why.clone()),
+        InstanceRun::Degraded(why) => Some(why.into()),
         _ => None,
     })
 }

@@ -171,7 +171,7 @@ fn instance(state: &State, epoch: Epoch, instance: &Instance) -> v1::AppInstance
         InstanceRun::Healthy(Load::Low) => ("healthy", Some("low"), None),
         InstanceRun::Healthy(Load::Normal) => ("healthy", Some("normal"), None),
         InstanceRun::Healthy(Load::High) => ("healthy", Some("high"), None),
-        InstanceRun::Degraded(why) => ("degraded", None, Some(why.clone())),
+        InstanceRun::Degraded(why) => ("degraded", None, Some(why.into())),
         InstanceRun::Unhealthy(why) => ("unhealthy", None, Some(why.into())),
         InstanceRun::Failed { why, .. } => ("failed", None, Some(why.into())),
     };

@@ -137,7 +137,7 @@ pub enum InstanceRun {
         exit_code: Option<i32>,
     },
     /// One of the web instance's services has failed, for the given reason. The instance still gets requests.
-    Degraded(String),
+    Degraded(Text),
 }
 
 /// The fraction of its allowed CPU time that an instance has used recently.

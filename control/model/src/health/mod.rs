@@ -180,7 +180,7 @@ fn survival(facts: &Facts) -> String {
         (_, None) => format!("Survives any 1 node{except}"),
         (_, Some(WeakestNode { name, stops })) => {
             let node = if facts.names_shown { name } else { "a node" };
-            let (named, more) = stops.split_at(stops.len().min(NAMED_MAX));
+            let (named, more) = folded(stops, NAMED_MAX);
             let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
             format!("Losing {node} would stop {}{more}", named.join(", "))
         }
@@ -246,6 +246,11 @@ pub fn duration_ms(ms: u64) -> String {
 /// Formats a count with the right form of the noun: `1 VM`, `2 VMs`.
 pub fn count(number: usize, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
+}
+
+/// The items that a list names, and the others. A rest of one would take as much room as its name.
+fn folded<T>(items: &[T], named_max: usize) -> (&[T], &[T]) {
+    items.split_at(if items.len() > named_max + 1 { named_max } else { items.len() })
 }
 
 #[cfg(test)]
@@ -422,6 +427,7 @@ mod tests {
         };
         assert_eq!(survival(&with(&["database a"])), "Losing n2 would stop database a");
         assert_eq!(survival(&with(&["VM a"; 5])), "Losing n2 would stop VM a, VM a, VM a and 2 more");
+        assert_eq!(survival(&with(&["VM a"; 4])), "Losing n2 would stop VM a, VM a, VM a, VM a");
 
         let to_a_tenant = Facts { names_shown: false, ..with(&["database a"]) };
         assert_eq!(survival(&to_a_tenant), "Losing a node would stop database a");

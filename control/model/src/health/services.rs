@@ -34,7 +34,7 @@ fn names<'a>(services: impl IntoIterator<Item = &'a ServiceFacts>) -> String {
     names.sort_unstable();
     names.dedup();
 
-    match names.split_at(names.len().min(NAMED_MAX)) {
+    match super::folded(&names, NAMED_MAX) {
         ([], _) => String::new(),
         (all, []) => format!(" ({})", all.join(", ")),
         (first, others) => format!(" ({} and {} more)", first.join(", "), others.len()),

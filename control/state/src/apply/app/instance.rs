@@ -219,7 +219,7 @@ impl Change<'_> {
                 self.set_run(key, InstanceRun::Unhealthy(why.into()));
             }
             (InstanceRun::Degraded(why), Job::Web(_)) => {
-                self.set_run(key, InstanceRun::Degraded(clipped(why, MESSAGE_BYTES_MAX)));
+                self.set_run(key, InstanceRun::Degraded(clipped(why, MESSAGE_BYTES_MAX).into()));
             }
             (run @ (InstanceRun::Healthy(_) | InstanceRun::Starting), Job::Web(_)) => {
                 self.set_run(key, run.clone())

@@ -187,6 +187,10 @@ impl Group<'_> {
         replace(&self.instance.paths.service_facts(), &serde_json::to_vec(facts)?)?;
         match run {
             InstanceRun::Unhealthy(why) => self.instance.report(&self.instance.unhealthy(why)),
+            InstanceRun::Degraded(why) => {
+                let why = self.instance.reportable(why, &self.instance.paths.state_codes());
+                self.instance.report(&InstanceRun::Degraded(why))
+            }
             other => self.instance.report(other),
         }
     }

@@ -311,7 +311,7 @@ impl Roster {
 
         let why = if self.has_started { trouble } else { trouble.or(unready) };
         match why {
-            Some(why) => InstanceRun::Degraded(why.into()),
+            Some(why) => InstanceRun::Degraded(why),
             // The load is used only for scaling, so report it as normal.
             None => InstanceRun::Healthy(Load::Normal),
         }

@@ -244,6 +244,14 @@ fn a_city_is_rebuilt_from_the_backups_of_the_last_release() {
     play(&Options { count: 1, libvirt: true }, &["released-backup"]);
 }
 
+/// Runs only with the slow tests.
+#[test]
+fn a_schedule_and_a_vault_of_the_last_release_restore() {
+    if is_slow() {
+        play(&Options { count: 2, libvirt: true }, &["released-vault"]);
+    }
+}
+
 /// Runs only with the slow tests. Needs Chromium, and `npm ci` in `web/`.
 #[test]
 fn a_browser_creates_joins_and_restores_a_city() {

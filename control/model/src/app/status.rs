@@ -81,9 +81,15 @@ impl AppStatus {
         self.releases.get(&self.next.or(self.live)?)
     }
 
-    /// Whether the release that is being rolled out has an instance that may change the application's files and tables.
+    /// Whether the release that is being rolled out may have changed the application's files and tables.
     pub fn is_migrating(&self) -> bool {
-        self.instances.values().any(|instance| Some(instance.release) == self.next && instance.job.merges())
+        let Some(next) = self.next.and_then(|number| self.releases.get(&number)) else { return false };
+        let is_past_command =
+            next.phase == ReleasePhase::Starting && next.template.program.release_command.is_some();
+
+        let mut instances = self.instances.values();
+        is_past_command
+            || instances.any(|instance| Some(instance.release) == self.next && instance.job.merges())
     }
 
     /// Whether a persistent application's new release needs preparation before the live one stops: copying

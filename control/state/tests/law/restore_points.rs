@@ -130,6 +130,19 @@ fn a_rollout_that_never_ends_delays_the_backup_of_the_files_by_an_hour() {
 }
 
 #[test]
+fn files_are_not_saved_between_a_release_command_and_the_first_instance() {
+    let (mut world, _) = saved_shop();
+    must(
+        &mut world,
+        &format!(
+            "wait ms=60000\n change {SHOP} package=v2 migrate=yes\n place shop 2 release a
+            report a instance shop 2 release succeeded\n target-run"
+        ),
+    );
+    assert!(!work(&mut world).contains(&SavedKind::Share));
+}
+
+#[test]
 fn a_state_that_is_ahead_of_the_data_returns_to_the_release_of_the_data() {
     let (mut world, first_at) = saved_shop();
     push(&mut world);

@@ -35,17 +35,19 @@ impl State {
         None
     }
 
-    /// The older databases that a restore in place has replaced by this one and that the trash still has, each with the time
+    /// The databases that a restore in place has replaced by this one and that the trash still has, each with the time
     /// of its switch, the earliest first.
     pub fn replaced_databases(&self, living: &Resource) -> Vec<(&Resource, Timestamp)> {
         let mut replaced = Vec::new();
         for entry in living.project.into_iter().flat_map(|project| self.trash_of(project)) {
             let Some(trashed) = &entry.trashed else { continue };
             let is_namesake = entry.key().kind == Kind::Database && entry.name == living.name;
-            if is_namesake && trashed.set_aside.is_some() && entry.created_at < living.created_at {
+            if is_namesake && trashed.set_aside.is_some() {
                 replaced.push((entry, trashed.deleted_at));
             }
         }
+
+        replaced.sort_by_key(|(_, switched_at)| *switched_at);
         replaced
     }
 

@@ -85,8 +85,14 @@ pub(super) fn source<'a>(
 /// The database that had the place of `living` at the time `to`, if a restore in place has replaced it since.
 fn replaced_after(state: &State, living: ResourceId, to: Timestamp) -> Option<ResourceId> {
     let living = state.resources.get(&ResourceKey { kind: Kind::Database, id: living })?;
-    let mut replaced = state.replaced_databases(living).into_iter();
-    replaced.find(|(_, switched_at)| to < *switched_at).map(|(entry, _)| entry.id)
+    for (entry, switched_at) in state.replaced_databases(living) {
+        // After a way forward, the entry is the younger one, and the times before it belong to `living`.
+        let has_existed = entry.created_at <= to.max(living.created_at);
+        if has_existed && to < switched_at {
+            return Some(entry.id);
+        }
+    }
+    None
 }
 
 /// The period of the engine version whose backups contain the `requested` time, or else the latest restorable time.

@@ -22,6 +22,8 @@ async function open(admin, tab) {
 }
 
 async function create(admin) {
+  // On a small disk, what earlier tasks have deleted holds the space.
+  await shell("scpctl trash purge --all --yes");
   await admin.go("#/vms");
   const command = await admin.submit("Create a VM", {
     Name: "kiosk",

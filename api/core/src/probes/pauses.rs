@@ -122,10 +122,11 @@ pub(super) fn of_database(
         return None;
     }
 
+    let reason = if status.is_planned || is_draining(state) { Planned::Move } else { Planned::Start };
     match status.restarting.and_then(|node| status.members.get(&node)) {
         Some(member) => Some(pause(Planned::Update, member.since, STARTED_WITHIN_MS)),
-        None if takes_writes => Some(pause(Planned::Move, status.since, APPLIED_WITHIN_MS)),
-        None => are_members_up.then_some(pause(Planned::Move, status.since, SERVED_WITHIN_MS)),
+        None if takes_writes => Some(pause(reason, status.since, APPLIED_WITHIN_MS)),
+        None => are_members_up.then_some(pause(reason, status.since, SERVED_WITHIN_MS)),
     }
 }
 

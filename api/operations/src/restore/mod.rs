@@ -262,7 +262,7 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     if run.call.state.successor_of(request.project, &request.object).is_some() {
         note(run, texts::backup_of_former_object(name, &subject.id()).period());
     }
-    waiting(run, Some(format!("the backups in {}", request.target)));
+    waiting(run, Some(format!("reading the backups in {}", request.target)));
 
     let loaded = Loaded::read(&run.call, request).await?;
     data::renew(run).await?;

@@ -48,9 +48,10 @@ impl Observer {
             return Err(invalid(format!("at most {SUBJECTS_MAX} nodes in one question")));
         }
 
-        let senses = self.shared.senses();
+        let detector = self.shared.detector();
         let now = self.shared.now();
-        let silences_ms = ask.subjects.iter().map(|subject| senses.judge(*subject, now)).collect();
+        let silences_ms =
+            ask.subjects.iter().map(|subject| detector.observed_silence(*subject, now)).collect();
         let report = scp_codec::encode(VERSION, &SilenceReport { silences_ms });
         report.map(Bytes::from).map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))
     }

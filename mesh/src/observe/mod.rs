@@ -69,24 +69,24 @@ const ALARMS_MAX: usize = 100;
 
 /// A one-way message of the probe channel. The connection authenticates its sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Word {
+enum Message {
     /// Announces that the sender is alive.
     Heartbeat,
     /// Requests a heartbeat.
-    Question,
+    Probe,
     /// Reports nodes that do not respond to the sender.
     Alarm(Vec<NodeId>),
 }
 
-impl Word {
+impl Message {
     const HEARTBEAT: u8 = 1;
-    const QUESTION: u8 = 2;
+    const PROBE: u8 = 2;
     const ALARM: u8 = 3;
 
     fn encode(&self) -> Bytes {
         match self {
             Self::Heartbeat => Bytes::from_static(&[Self::HEARTBEAT]),
-            Self::Question => Bytes::from_static(&[Self::QUESTION]),
+            Self::Probe => Bytes::from_static(&[Self::PROBE]),
             Self::Alarm(nodes) => {
                 let ids = nodes.iter().take(ALARMS_MAX).flat_map(|node| node.0.to_le_bytes());
                 std::iter::once(Self::ALARM).chain(ids).collect()
@@ -97,7 +97,7 @@ impl Word {
     fn decode(bytes: &[u8]) -> Option<Self> {
         match bytes.split_first()? {
             (&Self::HEARTBEAT, []) => Some(Self::Heartbeat),
-            (&Self::QUESTION, []) => Some(Self::Question),
+            (&Self::PROBE, []) => Some(Self::Probe),
             (&Self::ALARM, ids) => {
                 let (ids, []) = ids.as_chunks::<8>() else { return None };
                 let nodes = ids.iter().take(ALARMS_MAX).map(|id| NodeId(u64::from_le_bytes(*id)));
@@ -131,67 +131,68 @@ pub struct Observer {
 struct Shared {
     transport: Arc<dyn Transport>,
     watchlist: watch::Receiver<Arc<Watchlist>>,
-    senses: Mutex<Senses>,
-    began: Instant,
+    detector: Mutex<Detector>,
+    started_at: Instant,
     cancel: CancellationToken,
 }
 
-struct Senses {
+/// The failure detector's state. It does no I/O, and its times are milliseconds since the observer's start.
+struct Detector {
     own: OwnTime,
     hearing: Hearing,
     inquiry: Inquiry,
     stalls: Stalls,
     /// When each node last sent to us. The mesh admits only members, and those that left are forgotten.
-    spoke: BTreeMap<NodeId, u64>,
+    last_seen: BTreeMap<NodeId, u64>,
 }
 
-impl Senses {
+impl Detector {
     fn new() -> Self {
         let hearing = Hearing::default();
         let inquiry = Inquiry::default();
-        Self { own: OwnTime::new(0), hearing, inquiry, stalls: Stalls::default(), spoke: BTreeMap::new() }
+        Self { own: OwnTime::new(0), hearing, inquiry, stalls: Stalls::default(), last_seen: BTreeMap::new() }
     }
 
-    fn take(&mut self, duties: &Duties, seats: &[Seat], now: u64) {
+    fn assign(&mut self, duties: &Duties, seats: &[Seat], now: u64) {
         self.hearing.watch(&duties.watches, now);
-        self.inquiry.of(duties.asks.clone());
+        self.inquiry.of(duties.may_probe.clone());
         // Forget the nodes that have left the city. Add no entries for the remaining members, because only a
         // few of them send to us.
-        self.spoke = seats.iter().filter_map(|seat| self.spoke.remove_entry(&seat.node)).collect();
+        self.last_seen = seats.iter().filter_map(|seat| self.last_seen.remove_entry(&seat.node)).collect();
     }
 
     fn heard(&mut self, node: NodeId, now: u64) {
         self.hearing.heard(node, now);
         self.inquiry.heard(node);
         self.stalls.heard(node, now);
-        self.spoke.insert(node, now);
+        self.last_seen.insert(node, now);
     }
 
     /// On the leader, starts probing a node, and returns whether the probe is new. If we were already probing
     /// the node as its observer, its silence is measured from that earlier probe.
-    fn question(&mut self, node: NodeId, now: u64) -> bool {
+    fn start_probing(&mut self, node: NodeId, now: u64) -> bool {
         self.inquiry.open(node, self.hearing.asked(node).unwrap_or(now))
     }
 
     /// On an observer: how long the subject has been silent. Returns `None` while our own loop is stalled.
-    fn judge(&self, subject: NodeId, now: u64) -> Option<u64> {
+    fn observed_silence(&self, subject: NodeId, now: u64) -> Option<u64> {
         let silence = self.hearing.silence(subject, now)?;
         if self.own.lateness(now) == 0 { Some(silence) } else { None }
     }
 
     /// Returns the nodes to probe, and those to report to the leader.
-    fn tick(&mut self, now: u64, we_lead: bool) -> Late {
+    fn tick(&mut self, now: u64, is_leader: bool) -> Late {
         let lost = self.own.tick(now);
         let mut late = self.hearing.tick(&self.own, now, lost);
-        if we_lead {
+        if is_leader {
             for node in late.alarm.drain(..) {
-                self.question(node, now);
+                self.start_probing(node, now);
             }
         }
 
         let asked: BTreeSet<_> = late.ask.iter().copied().collect();
-        let questions = self.inquiry.tick(&self.own, now, lost);
-        late.ask.extend(questions.into_iter().filter(|node| !asked.contains(node)));
+        let probes = self.inquiry.tick(&self.own, now, lost);
+        late.ask.extend(probes.into_iter().filter(|node| !asked.contains(node)));
         self.stalls.tick(&late.ask, now, lost);
         late
     }
@@ -202,8 +203,8 @@ impl Observer {
         let shared = Arc::new(Shared {
             transport,
             watchlist,
-            senses: Mutex::new(Senses::new()),
-            began: Instant::now(),
+            detector: Mutex::new(Detector::new()),
+            started_at: Instant::now(),
             cancel: CancellationToken::new(),
         });
 
@@ -211,8 +212,8 @@ impl Observer {
         tokio::spawn(async move {
             tokio::select! {
                 () = task.cancel.cancelled() => {}
-                () = listen(&task) => {}
-                () = beat(&task) => {}
+                () = receive_messages(&task) => {}
+                () = run_ticks(&task) => {}
             }
         });
         Self { shared }
@@ -221,31 +222,31 @@ impl Observer {
     /// On the leader: milliseconds for which our probes of `peer` have been unanswered, excluding time for
     /// which we were stalled. Returns `None` if no probe is open, or we are stalled right now.
     pub fn silence(&self, peer: NodeId) -> Option<u64> {
-        let senses = self.shared.senses();
+        let detector = self.shared.detector();
         let now = self.shared.now();
-        let silence = senses.inquiry.silence(peer, now)?;
-        if senses.own.lateness(now) == 0 { Some(silence) } else { None }
+        let silence = detector.inquiry.silence(peer, now)?;
+        if detector.own.lateness(now) == 0 { Some(silence) } else { None }
     }
 
     /// How many milliseconds of silence are tolerated from `peer` because of recent stalls under load. Zero in an idle city.
     pub fn allowance_ms(&self, peer: NodeId) -> u64 {
-        self.shared.senses().stalls.allowance_ms(peer)
+        self.shared.detector().stalls.allowance_ms(peer)
     }
 
     /// Milliseconds since a message of `peer` actually arrived; `None` if never. Shows whether a node that
     /// was declared dead is back.
     pub fn last_heard(&self, peer: NodeId) -> Option<u64> {
-        let senses = self.shared.senses();
+        let detector = self.shared.detector();
         let now = self.shared.now();
-        senses.spoke.get(&peer).map(|at| now.saturating_sub(*at))
+        detector.last_seen.get(&peer).map(|at| now.saturating_sub(*at))
     }
 
     /// On the leader: every node with an unanswered probe, and that probe's age in milliseconds. Empty while
     /// our own loop is stalled.
     pub fn silences(&self) -> Vec<(NodeId, u64)> {
-        let senses = self.shared.senses();
+        let detector = self.shared.detector();
         let now = self.shared.now();
-        if senses.own.lateness(now) > 0 { vec![] } else { senses.inquiry.silences(now) }
+        if detector.own.lateness(now) > 0 { vec![] } else { detector.inquiry.silences(now) }
     }
 
     /// Stops heartbeats, so that the city considers this node dead.
@@ -255,17 +256,17 @@ impl Observer {
 }
 
 impl Shared {
-    fn senses(&self) -> MutexGuard<'_, Senses> {
-        self.senses.lock().expect("nothing panics while it holds this lock")
+    fn detector(&self) -> MutexGuard<'_, Detector> {
+        self.detector.lock().expect("nothing panics while it holds this lock")
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Sends a message and ignores errors, because probes, alarms and heartbeats are all repeated.
-    fn say(&self, peer: NodeId, word: &Word) {
-        let _ = self.transport.send(peer, Lane::Probe, word.encode());
+    fn send(&self, peer: NodeId, message: &Message) {
+        let _ = self.transport.send(peer, Lane::Probe, message.encode());
     }
 }
 
@@ -275,13 +276,13 @@ struct Duties {
     /// Observed nodes, each with its heartbeat interval in milliseconds.
     watches: BTreeMap<NodeId, u64>,
     /// The recipients of our heartbeats, in round-robin order.
-    tells: Vec<NodeId>,
+    recipients: Vec<NodeId>,
     /// The leader, which also gets our heartbeats while the city considers us down.
     reports_to: Option<NodeId>,
     /// The nodes that we may probe as the leader: all other nodes that are up.
-    asks: BTreeSet<NodeId>,
+    may_probe: BTreeSet<NodeId>,
     leader: Option<NodeId>,
-    /// The members of our gossip cell, from which `watches` and `tells` are derived.
+    /// The members of our gossip cell, from which `watches` and `recipients` are derived.
     cell: Vec<Seat>,
 }
 
@@ -290,18 +291,18 @@ struct Duties {
 fn duties_of(us: NodeId, watchlist: &Watchlist, before: Duties) -> Duties {
     let Watchlist { seats, leader } = watchlist;
     let cell = choose::neighbours(us, seats);
-    let (watches, tells, cell) = if cell.iter().copied().eq(&before.cell) {
-        (before.watches, before.tells, before.cell)
+    let (watches, recipients, cell) = if cell.iter().copied().eq(&before.cell) {
+        (before.watches, before.recipients, before.cell)
     } else {
-        let tells = choose::in_turn(&before.tells, choose::observers_among(us, &cell));
-        (watches_of(us, &cell), tells, cell.into_iter().cloned().collect())
+        let recipients = choose::in_turn(&before.recipients, choose::observers_among(us, &cell));
+        (watches_of(us, &cell), recipients, cell.into_iter().cloned().collect())
     };
 
     let is_down = cell.iter().any(|seat| seat.node == us && !seat.is_up);
     let reports_to = leader.filter(|leader| is_down && *leader != us);
     let others_up = seats.iter().filter(|seat| seat.is_up && seat.node != us).map(|seat| seat.node);
-    let asks = if *leader == Some(us) { others_up.collect() } else { BTreeSet::new() };
-    Duties { watches, tells, reports_to, asks, leader: *leader, cell }
+    let may_probe = if *leader == Some(us) { others_up.collect() } else { BTreeSet::new() };
+    Duties { watches, recipients, reports_to, may_probe, leader: *leader, cell }
 }
 
 fn watches_of(us: NodeId, cell: &[&Seat]) -> BTreeMap<NodeId, u64> {
@@ -315,20 +316,20 @@ fn watches_of(us: NodeId, cell: &[&Seat]) -> BTreeMap<NodeId, u64> {
     watches
 }
 
-async fn listen(shared: &Shared) {
+async fn receive_messages(shared: &Shared) {
     let mut inbox = shared.transport.inbox(Lane::Probe);
-    while let Some((from, message)) = inbox.recv().await {
-        let Some(word) = Word::decode(&message) else { continue };
-        shared.senses().heard(from, shared.now());
+    while let Some((from, bytes)) = inbox.recv().await {
+        let Some(message) = Message::decode(&bytes) else { continue };
+        shared.detector().heard(from, shared.now());
 
-        match word {
-            Word::Heartbeat => {}
-            Word::Question => shared.say(from, &Word::Heartbeat),
-            Word::Alarm(nodes) => {
+        match message {
+            Message::Heartbeat => {}
+            Message::Probe => shared.send(from, &Message::Heartbeat),
+            Message::Alarm(nodes) => {
                 let now = shared.now();
-                let is_new = |node: &NodeId| shared.senses().question(*node, now);
+                let is_new = |node: &NodeId| shared.detector().start_probing(*node, now);
                 let asked: Vec<_> = nodes.into_iter().filter(is_new).collect();
-                asked.into_iter().for_each(|node| shared.say(node, &Word::Question));
+                asked.into_iter().for_each(|node| shared.send(node, &Message::Probe));
             }
         }
     }
@@ -337,7 +338,8 @@ async fn listen(shared: &Shared) {
     std::future::pending().await
 }
 
-async fn beat(shared: &Shared) {
+/// Sends heartbeats, probes the nodes that are late, and reports the silent ones to the leader.
+async fn run_ticks(shared: &Shared) {
     let mut watchlist = shared.watchlist.clone();
     let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -348,34 +350,34 @@ async fn beat(shared: &Shared) {
     for tick in (0..TICKS_A_HEARTBEAT).cycle() {
         ticks.tick().await;
         if let Ok(true) = watchlist.has_changed() {
-            let now = watchlist.borrow_and_update().clone();
-            duties = duties_of(us, &now, duties);
-            shared.senses().take(&duties, &now.seats, shared.now());
+            let current = watchlist.borrow_and_update().clone();
+            duties = duties_of(us, &current, duties);
+            shared.detector().assign(&duties, &current.seats, shared.now());
         }
 
         if tick == 0 {
-            tell(shared, &mut duties);
+            send_heartbeat(shared, &mut duties);
         }
 
-        let late = shared.senses().tick(shared.now(), duties.leader == Some(us));
-        late.ask.iter().for_each(|node| shared.say(*node, &Word::Question));
+        let late = shared.detector().tick(shared.now(), duties.leader == Some(us));
+        late.ask.iter().for_each(|node| shared.send(*node, &Message::Probe));
 
         if let Some(leader) = duties.leader
             && !late.alarm.is_empty()
         {
-            shared.say(leader, &Word::Alarm(late.alarm));
+            shared.send(leader, &Message::Alarm(late.alarm));
         }
     }
 }
 
 /// Sends a heartbeat to the next recipient in round-robin order.
-fn tell(shared: &Shared, duties: &mut Duties) {
-    if let Some(observer) = duties.tells.first() {
-        shared.say(*observer, &Word::Heartbeat);
-        duties.tells.rotate_left(1);
+fn send_heartbeat(shared: &Shared, duties: &mut Duties) {
+    if let Some(observer) = duties.recipients.first() {
+        shared.send(*observer, &Message::Heartbeat);
+        duties.recipients.rotate_left(1);
     }
     if let Some(leader) = duties.reports_to {
-        shared.say(leader, &Word::Heartbeat);
+        shared.send(leader, &Message::Heartbeat);
     }
 }
 
@@ -410,7 +412,7 @@ mod tests {
             let duties: Vec<_> = (0..nodes).map(|node| fresh(node, &list)).collect();
             for (a_id, a) in list.seats.iter().zip(&duties).filter(|(seat, _)| seat.is_up) {
                 for (b_id, b) in list.seats.iter().zip(&duties).filter(|(seat, _)| seat.is_up) {
-                    prop_assert_eq!(a.watches.contains_key(&b_id.node), b.tells.contains(&a_id.node));
+                    prop_assert_eq!(a.watches.contains_key(&b_id.node), b.recipients.contains(&a_id.node));
                 }
             }
         }
@@ -419,8 +421,8 @@ mod tests {
         fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
             let _ = decode_ask(&bytes);
             let _ = decode_report(&bytes);
-            if let Some(word) = Word::decode(&bytes) {
-                prop_assert_eq!(Word::decode(&word.encode()), Some(word));
+            if let Some(message) = Message::decode(&bytes) {
+                prop_assert_eq!(Message::decode(&message.encode()), Some(message));
             }
         }
     }
@@ -430,8 +432,8 @@ mod tests {
         let mut list = watchlist(30, Some(3));
         list.seats[7].is_up = false;
         let duties: Vec<_> = (0..30).map(|id| fresh(id, &list)).collect();
-        assert_eq!(duties[3].asks.len(), 28);
-        assert!((0..30).filter(|id| *id != 3).all(|id| duties[id].asks.is_empty()));
+        assert_eq!(duties[3].may_probe.len(), 28);
+        assert!((0..30).filter(|id| *id != 3).all(|id| duties[id].may_probe.is_empty()));
     }
 
     #[test]
@@ -445,28 +447,33 @@ mod tests {
 
     #[test]
     fn an_observer_that_is_late_gives_no_judgement_and_takes_its_own_time_off() {
-        let (mut senses, subject) = (Senses::new(), NodeId(2));
+        let mut detector = Detector::new();
+        let subject = NodeId(2);
         let watches = BTreeMap::from([(subject, 1_000)]);
-        senses.take(&Duties { watches, ..Duties::default() }, &[], 0);
-        senses.heard(subject, 0);
+        detector.assign(&Duties { watches, ..Duties::default() }, &[], 0);
+        detector.heard(subject, 0);
 
         for now in (TICK_MS..=600).step_by(TICK_MS as usize) {
-            senses.tick(now, false);
+            detector.tick(now, false);
         }
-        assert_eq!(senses.judge(subject, 600), Some(600));
-        assert_eq!(senses.judge(subject, 5_600), None, "our loop has not turned for 5 s");
-        assert_eq!(senses.tick(5_600, false), Late::default());
-        assert_eq!(senses.judge(subject, 5_600), Some(600 + TICK_MS), "the rest of the stall was ours");
+        assert_eq!(detector.observed_silence(subject, 600), Some(600));
+        assert_eq!(detector.observed_silence(subject, 5_600), None, "our loop has not turned for 5 s");
+        assert_eq!(detector.tick(5_600, false), Late::default());
+        assert_eq!(
+            detector.observed_silence(subject, 5_600),
+            Some(600 + TICK_MS),
+            "the rest of the stall was ours"
+        );
     }
 
     #[test]
     fn an_alarm_is_bounded_and_read_as_it_was_said() {
         let nodes: Vec<_> = (0..200).map(NodeId).collect();
-        let said = Word::Alarm(nodes.clone()).encode();
-        assert!(said.len() <= 1_000);
-        assert_eq!(Word::decode(&said), Some(Word::Alarm(nodes[..ALARMS_MAX].to_vec())));
-        assert_eq!(Word::decode(&said[..9]), Some(Word::Alarm(vec![NodeId(0)])));
-        assert_eq!(Word::decode(&said[..8]), None);
+        let encoded = Message::Alarm(nodes.clone()).encode();
+        assert!(encoded.len() <= 1_000);
+        assert_eq!(Message::decode(&encoded), Some(Message::Alarm(nodes[..ALARMS_MAX].to_vec())));
+        assert_eq!(Message::decode(&encoded[..9]), Some(Message::Alarm(vec![NodeId(0)])));
+        assert_eq!(Message::decode(&encoded[..8]), None);
     }
 
     #[test]

@@ -309,7 +309,7 @@ pub(crate) struct LeftOver {
 }
 
 /// Converts a connection to a standard stream of a child process.
-pub(crate) fn whole(stream: impl Into<OwnedFd>) -> io::Result<Stdio> {
+pub(crate) fn blocking_stdio(stream: impl Into<OwnedFd>) -> io::Result<Stdio> {
     let descriptor = stream.into();
     rustix::io::ioctl_fionbio(&descriptor, false)?;
     Ok(descriptor.into())

@@ -31,7 +31,13 @@ static PATH: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"\bPath(Prefix|Regexp)?\(((?:\s*[`\x22][^`\x22]*[`\x22]\s*,?)+)\)"));
 
 /// A service's labels for proxies, by their names in lower case.
-pub(super) type Labels = BTreeMap<String, (Place, String)>;
+pub(super) type Labels = BTreeMap<String, Label>;
+
+#[derive(Clone)]
+pub(super) struct Label {
+    place: Place,
+    value: String,
+}
 
 impl Reader<'_> {
     /// Collects the labels for proxies. A service without any keeps its key, which is then reported as ignored.
@@ -39,29 +45,29 @@ impl Reader<'_> {
         let mut labels = Labels::new();
         for item in items(keys.remove("label_file")) {
             match self.file(item.text().unwrap_or_default()) {
-                Ok(text) => labels.extend(text.lines().map(|line| entry(&item.place, line))),
+                Ok(text) => labels.extend(text.lines().map(|line| parse_label(&item.place, line))),
                 Err(error) => {
                     self.report.refuse(&item.place, error.message, texts::put_file_beside_compose_file())
                 }
             }
         }
 
-        let of_swarm = match keys.get("deploy").map(|deploy| &deploy.value) {
+        let swarm_labels = match keys.get("deploy").map(|deploy| &deploy.value) {
             Some(Value::Map(deploy)) => deploy.get("labels"),
             _ => None,
         };
-        for node in of_swarm.into_iter().chain(keys.get("labels")) {
+        for node in swarm_labels.into_iter().chain(keys.get("labels")) {
             match &node.value {
                 Value::List(list) => {
                     for item in list {
-                        let (name, label) = entry(&item.place, item.text().unwrap_or_default());
+                        let (name, label) = parse_label(&item.place, item.text().unwrap_or_default());
                         labels.insert(name, label);
                     }
                 }
                 Value::Map(map) => {
                     for (name, value) in map {
                         let line = format!("{name}={}", value.text().unwrap_or_default());
-                        let (name, label) = entry(&value.place, &line);
+                        let (name, label) = parse_label(&value.place, &line);
                         labels.insert(name, label);
                     }
                 }
@@ -77,10 +83,11 @@ impl Reader<'_> {
     }
 }
 
-fn entry(place: &Place, line: &str) -> (String, (Place, String)) {
+/// Parses `NAME=VALUE` into the name in lower case, and its label.
+fn parse_label(place: &Place, line: &str) -> (String, Label) {
     let (name, value) = line.split_once('=').unwrap_or((line, ""));
     let place = Place { key: "labels".into(), ..place.clone() };
-    (name.trim().to_lowercase(), (place, value.trim().to_owned()))
+    (name.trim().to_lowercase(), Label { place, value: value.trim().to_owned() })
 }
 
 impl Project {
@@ -90,7 +97,7 @@ impl Project {
         let all: Labels = self.services.values().flat_map(|service| service.labels.clone()).collect();
         let routed = self.services.values().filter(|service| service.spec.http_port.is_some());
         let mut paths = Vec::new();
-        for (name, (place, value)) in routed.flat_map(|service| &service.labels) {
+        for (name, Label { place, value }) in routed.flat_map(|service| &service.labels) {
             for scope in scopes(name, value, &all) {
                 let (message, remedy) = scope.consequence();
                 match scope {
@@ -117,25 +124,27 @@ fn scopes(name: &str, value: &str, all: &Labels) -> Vec<Scope> {
         Some((_, "rule")) if value.contains("ClientIP") => rule_scopes(value),
         Some((router, "middlewares")) if restricts(value, all) => {
             let rule = all.get(&format!("traefik.http.routers.{router}.rule"));
-            rule_scopes(rule.map_or("", |(_, rule)| rule))
+            rule_scopes(rule.map_or("", |label| label.value.as_str()))
         }
         None if SITE_RULE.is_match(name) => vec![Scope::Site],
         Some(_) | None => Vec::new(),
     }
 }
 
-/// Whether one of a list of middlewares restricts access. One that is not known does.
+/// Whether any middleware in a comma-separated list restricts access. An undefined middleware counts as restricting,
+/// unless its name shows that it admits every client.
 fn restricts(list: &str, all: &Labels) -> bool {
+    // A chain is a middleware that lists further ones, so its list joins this queue.
     let mut lists = vec![list];
     for followed in 0..=CHAINS_MAX {
         let Some(list) = lists.get(followed).map(|list| list.to_lowercase()) else { return false };
         for middleware in list.split(',').filter_map(|name| name.trim().split('@').next()) {
             let prefix = format!("traefik.http.middlewares.{middleware}.");
             let mut is_known = middleware.is_empty();
-            for (label, (_, value)) in all {
-                match label.strip_prefix(&prefix).and_then(|rest| rest.split('.').next()) {
+            for (name, label) in all {
+                match name.strip_prefix(&prefix).and_then(|rest| rest.split('.').next()) {
                     None => continue,
-                    Some("chain") => lists.push(value),
+                    Some("chain") => lists.push(&label.value),
                     Some(kind) if OPEN_KINDS.split_whitespace().any(|open| open == kind) => {}
                     Some(_) => return true,
                 }
@@ -148,6 +157,7 @@ fn restricts(list: &str, all: &Labels) -> bool {
         }
     }
 
+    // The chains are too many or form a cycle, so assume a restriction.
     true
 }
 

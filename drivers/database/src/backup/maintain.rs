@@ -14,7 +14,7 @@ use super::{
     remote::{Kept, union},
     source::used_bytes,
 };
-use crate::engine::whole;
+use crate::engine::blocking_stdio;
 
 const FULL_EVERY_MS: u64 = 24 * HOUR_MS;
 /// How often files expire while nothing is archived. Holders without room accept no log until then.
@@ -215,7 +215,7 @@ impl Keeping {
         let (mut reader, writer) = UnixStream::pair()?;
 
         let engine = self.engine.clone();
-        let backup = tokio::spawn(async move { engine.full(whole(writer.into_std()?)?).await });
+        let backup = tokio::spawn(async move { engine.full(blocking_stdio(writer.into_std()?)?).await });
         let ended = async { backup.await.map_err(io::Error::other)? };
         self.backup_stores.put(place, id, self.site.backup_keys(), &full, &mut reader, ended).await?;
 

@@ -24,7 +24,7 @@ use super::{
     source::{Recovery, has_ended_early},
 };
 use crate::{
-    engine::{Engine, rfc3339, whole},
+    engine::{Engine, blocking_stdio, rfc3339},
     secrets::BackupKeys,
 };
 
@@ -263,7 +263,7 @@ impl Sources<'_> {
     async fn unpack(&self, name: &str, engine: &dyn Engine) -> io::Result<()> {
         self.try_each(name, |server| async move {
             let (mut near, far) = UnixStream::pair()?;
-            let far = whole(far.into_std()?)?;
+            let far = blocking_stdio(far.into_std()?)?;
             let opened = async move {
                 let opened =
                     self.backup_stores.get(server.place, self.from.of, self.keys, name, &mut near).await;

@@ -13,7 +13,7 @@ use tokio::task::AbortHandle;
 
 use super::{physical::PhysicalBackups, replay};
 use crate::{
-    engine::{COPY_PORT, Site, whole},
+    engine::{COPY_PORT, Site, blocking_stdio},
     proxy,
     reach::{ConnectionKind, listen},
 };
@@ -62,7 +62,7 @@ pub(super) fn info_file(dir: &Path, name: &str) -> Option<PathBuf> {
 /// Copies the primary's data into an empty member, ready to start.
 pub(super) async fn take(site: &Site) -> io::Result<()> {
     let stream = proxy::open(&site.run, site.database, ConnectionKind::Copy).await?;
-    unpack(site, whole(stream.into_std()?)?, "").await
+    unpack(site, blocking_stdio(stream.into_std()?)?, "").await
 }
 
 /// Unpacks a physical copy into an empty member. `before` is a shell filter for the stream, ending in a pipe.

@@ -156,7 +156,7 @@ impl MariaDb {
 impl BackupSource for MariaDb {
     async fn full(&self, to: Stdio) -> io::Result<()> {
         let (near, far) = tokio::net::UnixStream::pair()?;
-        let compressed = self.site.shell("zstd -qc", crate::engine::whole(far.into_std()?)?, to);
+        let compressed = self.site.shell("zstd -qc", crate::engine::blocking_stdio(far.into_std()?)?, to);
         tokio::try_join!(self.backups.stream(near), compressed).map(drop)
     }
 

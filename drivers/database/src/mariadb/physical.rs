@@ -1,6 +1,6 @@
 //! Streams a physical backup of a running MariaDB with `mariabackup`, for a new replica or a full backup.
 //!
-//! In its last stages `mariabackup` holds a lock that blocks DDL and then every commit, and the server never takes it back.
+//! In its last stages `mariabackup` holds a lock that blocks DDL and then every commit, and the server never revokes it.
 //! So a run whose stream stops, because `mariabackup` or the receiver hangs, is killed.
 
 use std::{
@@ -19,7 +19,7 @@ use tokio::{
 
 use super::{DATA, RESERVED_PORT, SOCKET};
 use crate::{
-    engine::{ADMIN, Site, whole},
+    engine::{ADMIN, Site, blocking_stdio},
     reach::connect,
 };
 
@@ -51,8 +51,8 @@ impl PhysicalBackups {
         let (lifeline, lifeline_inside) = UnixStream::pair()?;
 
         let script = killed_when_stdin_closes(&self.command().await);
-        let stdin = whole(lifeline_inside.into_std()?)?;
-        let stdout = whole(output_inside.into_std()?)?;
+        let stdin = blocking_stdio(lifeline_inside.into_std()?)?;
+        let stdout = blocking_stdio(output_inside.into_std()?)?;
         let copy = async {
             let is_slow =
                 || self.site.vitals().requests().in_flight > 0 || scp_host::patience::is_overloaded();

@@ -12,7 +12,7 @@ use tokio::{io::BufReader, net::UnixStream, time::sleep};
 use super::{Postgres, SLOW_START_POLL, failed};
 use crate::{
     backup::source::{BackupSource, ClosedLogs, Recovery, backlog_bytes, ended_early},
-    engine::{ADMIN, Engine, Log, Mode, rfc3339, whole},
+    engine::{ADMIN, Engine, Log, Mode, blocking_stdio, rfc3339},
     paced::Paced,
 };
 
@@ -117,8 +117,8 @@ impl BackupSource for Postgres {
 
         let (from, output) = UnixStream::pair()?;
         let (mut into, input) = UnixStream::pair()?;
-        let read = self.site.shell(&backup, Stdio::null(), whole(output.into_std()?)?);
-        let compressed = self.site.shell("zstd -qc", whole(input.into_std()?)?, to);
+        let read = self.site.shell(&backup, Stdio::null(), blocking_stdio(output.into_std()?)?);
+        let compressed = self.site.shell("zstd -qc", blocking_stdio(input.into_std()?)?, to);
         let paced = async move {
             tokio::io::copy_buf(&mut BufReader::with_capacity(256 << 10, Paced::new(from)), &mut into).await
         };

@@ -32,6 +32,8 @@ fn consistent_end(statistics: &str, control: &str) -> io::Result<u64> {
     let end = range.and_then(|range| lsn(range.split_once(" and ")?.1.trim_end_matches(':')));
     let end =
         end.ok_or_else(|| io::Error::other(format!("its WAL cannot be read: {}", statistics.trim())))?;
+
+    // PostgreSQL resets the backup's start to zero when it has replayed the whole base backup.
     if end < control_value(control, "Minimum recovery ending location")?
         || control_value(control, "Backup start location")? != 0
     {
@@ -41,12 +43,15 @@ fn consistent_end(statistics: &str, control: &str) -> io::Result<u64> {
 }
 
 impl Postgres {
+    /// Reads the position at which the WAL ends from the files, because the standby answers no query.
     pub(super) async fn read_wal_end(&self) -> io::Result<Position> {
+        // The name of a WAL file starts with its timeline, in eight hexadecimal digits.
         let dir = self.data().join("pg_wal");
         let names = fs::read_dir(&dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        let timelines =
-            names.filter_map(|name| number(&name).and_then(|_| u32::from_str_radix(&name[..8], 16).ok()));
+        let segments = names.filter(|name| number(name).is_some());
+        let timelines = segments.filter_map(|name| u32::from_str_radix(&name[..8], 16).ok());
         let timeline = timelines.max().ok_or_else(|| io::Error::other("it has no WAL"))?;
+
         let control = self.run_in_english(&format!("{} /data/pg", self.program("pg_controldata"))).await?;
 
         // The last restartpoint can be on an earlier timeline. The history's last line has the start of the newest one.

@@ -1,7 +1,8 @@
-//! `share-export`: shows a head's volume as a file, for a loop device or tgtd. A kernel may have no NBD client.
+//! `share-export`: presents a volume as a FUSE file, for a loop device or tgtd. It speaks NBD to the volume's head (its
+//! frontend) itself, because a kernel may have no NBD client.
 //!
-//! It is not qemu-storage-daemon's FUSE export, because this one must answer `getattr` while the head blocks: every
-//! `mount -o loop` of the machine asks for the attributes of every loop device's file. It also keeps no second page cache.
+//! qemu-storage-daemon's FUSE export does not fit, because the export must answer `getattr` while the head blocks: every
+//! `mount -o loop` of the machine asks for the attributes of every loop device's file. This export also has no second page cache.
 
 use std::{
     io,

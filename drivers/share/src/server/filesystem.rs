@@ -1,8 +1,11 @@
 //! The ext4 of a share: formatted, checked, mounted and grown.
 //!
-//! A volume is formatted only if it holds zeros wherever an ext4 has a superblock or a backup of it, and in its first
-//! megabytes; or if its first sector, which ext4 does not use, says that formatting was interrupted. That mark is written first
-//! and removed last. mke2fs would erase it, so it writes to a sparse file, which is then copied.
+//! A volume is formatted in only two cases:
+//! - It is blank: it has zeros in its first megabytes, and wherever ext4 stores a backup of its superblock.
+//! - Its first sector, which ext4 does not use, has the mark of an interrupted formatting.
+//!
+//! The mark is written first and removed last. mke2fs would erase it, so mke2fs writes to a sparse file, which is then
+//! copied to the volume.
 
 use std::{
     fs::{self, File},
@@ -29,6 +32,7 @@ const CLIENTS: &str = "clients";
 pub const OWNER: u32 = 65534;
 pub const SUPERBLOCK: Range<u64> = 1024..2048;
 
+/// The mark at the start of a volume whose formatting has not finished.
 const FORMATTING: &[u8] =
     b"Storm Cloud Platform: this share is being formatted, and has never held a file.\n";
 const MIB: u64 = 1 << 20;
@@ -44,15 +48,16 @@ const MOUNT_OPTIONS: &str = "loop,commit=1,noatime,nosuid,nodev,noexec,noinit_it
 /// Which directory operations (create, rename, remove) are durable when they return. A failover can lose
 /// other operations, although they were acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Names {
-    Synchronous,
+pub enum DirectorySync {
+    /// Operations are durable in every directory.
+    All,
     /// Operations are durable in the directories that are marked as synchronous: all but that of a persistent
     /// application, which syncs by itself.
     Marked,
 }
 
 /// Mounts the volume in the file `disk`, after formatting, repairing or growing it if necessary. `scratch` is an empty directory.
-pub fn mount(disk: &Path, scratch: &Path, at: &Path, names: Names) -> io::Result<()> {
+pub fn mount(disk: &Path, scratch: &Path, at: &Path, sync: DirectorySync) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(disk)?;
     if read(&file, 0..FORMATTING.len() as u64)? == FORMATTING || is_blank(&file)? {
         format(&file, scratch)?;
@@ -74,10 +79,10 @@ pub fn mount(disk: &Path, scratch: &Path, at: &Path, names: Names) -> io::Result
         grow(disk)?;
     }
 
-    let options = format!("{MOUNT_OPTIONS}{}", if names == Names::Synchronous { ",dirsync" } else { "" });
+    let options = format!("{MOUNT_OPTIONS}{}", if sync == DirectorySync::All { ",dirsync" } else { "" });
     tool(Command::new("mount").args(["-t", "ext4", "-o", &options]).arg(disk).arg(at))?;
 
-    if names == Names::Marked {
+    if sync == DirectorySync::Marked {
         super::local::mark_synchronous(at)?;
     }
 
@@ -172,6 +177,7 @@ fn format(volume: &File, scratch: &Path) -> io::Result<()> {
     let sparse = ["-E", "nodiscard,lazy_itable_init=1,lazy_journal_init=1", "-d"];
     tool(Command::new("mke2fs").args(options.split(' ')).args(sparse).arg(&content).arg(&path))?;
 
+    // Sync after each step, so that a crash leaves either the mark or a complete file system.
     volume.write_all_at(FORMATTING, 0)?;
     volume.sync_all()?;
     copy_data(&image, volume)?;

@@ -17,7 +17,7 @@ use scp_model::volume::NFS_PORT;
 
 use super::{
     Files,
-    filesystem::{self, EXPORTED, Names, OWNER},
+    filesystem::{self, DirectorySync, EXPORTED, OWNER},
 };
 use crate::{
     LEASE_TIME,
@@ -41,9 +41,9 @@ pub fn run(files: &Files) -> io::Result<()> {
 
     let share = root.join("share");
     let names = if files.record().is_some_and(|record| record.is_only_local) {
-        Names::Marked
+        DirectorySync::Marked
     } else {
-        Names::Synchronous
+        DirectorySync::All
     };
     filesystem::mount(&disk, &root.join("tmp"), &share, names)
         .inspect_err(|error| record_problem(files, error))?;

@@ -53,7 +53,7 @@ const START_WAIT: Duration = Duration::from_secs(5);
 /// How long an unmount may take before the server is ended by force.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long local processes get to finish their requests before a working server is replaced.
-const USERS_PATIENCE: Duration = Duration::from_secs(10);
+const LOCAL_USERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time before a start that has failed is repeated.
 const RESTART_DELAY: Duration = Duration::from_secs(3);
 
@@ -233,14 +233,15 @@ impl Shares {
     /// The call takes some seconds at most, and may be cancelled.
     pub async fn serve(&self, server: &Server) -> io::Result<()> {
         let mut state = self.servers.lock(server.volume).await;
-        let began = Instant::now();
+        let started_at = Instant::now();
         let files = self.server_files(server.volume);
         let &Server { epoch, size_mib, local_use, .. } = server;
 
         // A closed probe connection reveals immediately that ganesha, the export or the head has ended.
         let has_ended = state.probe.take_if(|probe| probe.connection.is_closed()).is_some();
         let is_valid = |last: &&Outcome| {
-            (last.epoch, last.size_mib, last.local_use) == (epoch, size_mib, local_use) && began < last.until
+            (last.epoch, last.size_mib, last.local_use) == (epoch, size_mib, local_use)
+                && started_at < last.until
         };
         if !has_ended && let Some(last) = state.last.as_ref().filter(is_valid) {
             return last.result.clone().map_err(io::Error::other);
@@ -253,9 +254,9 @@ impl Shares {
         let is_settled = !state.watchdog.suspects(&files.export().pid_file())
             && files.record().is_some_and(|record| record.size >= size_mib << 20);
         let until = match result {
-            Ok(()) if is_settled => began + HEALTHY_PROBE_INTERVAL,
+            Ok(()) if is_settled => started_at + HEALTHY_PROBE_INTERVAL,
             Err(_) if files.problem().exists() => Instant::now() + RESTART_DELAY,
-            Ok(()) | Err(_) => began + PROBE_INTERVAL,
+            Ok(()) | Err(_) => started_at + PROBE_INTERVAL,
         };
 
         state.last = Some(Outcome { epoch, size_mib, local_use, until, result: result.clone() });
@@ -295,6 +296,7 @@ impl Shares {
         lock(&self.usage).get(&volume).copied()
     }
 
+    /// Keeps a healthy server of this epoch. Otherwise stops the old server, if there is one, and starts a new one.
     async fn reconcile(&self, server: &Server, state: &mut State) -> io::Result<()> {
         let files = self.server_files(server.volume);
         if let Some(record) = files.record() {
@@ -306,7 +308,9 @@ impl Shares {
             }
 
             let socket = fs::metadata(&server.head_socket).map(|socket| socket.ino());
-            if record.epoch != server.epoch || socket.is_ok_and(|inode| inode != record.socket_inode) {
+            let has_new_head = socket.is_ok_and(|inode| inode != record.socket_inode);
+            if record.epoch != server.epoch || has_new_head {
+                // The server is connected to an earlier head, so do not wait for an unmount.
                 files.stop(Duration::ZERO).await?;
             } else {
                 let answer = self.ping(server.volume, state).await;
@@ -330,7 +334,7 @@ impl Shares {
                 }
 
                 if answer.is_ok() {
-                    files.dismiss_users(USERS_PATIENCE).await?;
+                    files.dismiss_users(LOCAL_USERS_TIMEOUT).await?;
                 }
                 files.stop(UNMOUNT_TIMEOUT).await?;
             }
@@ -385,13 +389,13 @@ impl Shares {
         Ok(())
     }
 
-    /// Queries ganesha, through the connection in `kept` if that works.
-    async fn query_usage(&self, volume: ResourceId, kept: &mut Option<Probe>) -> io::Result<Usage> {
+    /// Queries ganesha, through the connection in `cached` if that works.
+    async fn query_usage(&self, volume: ResourceId, cached: &mut Option<Probe>) -> io::Result<Usage> {
         if !self.server_files(volume).device().exists() {
             return Err(io::Error::other(texts::file_system_not_mounted_yet()));
         }
 
-        let probe = match kept.take().filter(|probe| !probe.connection.is_closed()) {
+        let probe = match cached.take().filter(|probe| !probe.connection.is_closed()) {
             Some(probe) => probe,
             None => {
                 let root = connect(volume, NFS_PORT + 1).await?.root().await?;
@@ -401,7 +405,7 @@ impl Shares {
 
         let arguments = FSSTAT3args { fsroot: probe.root.clone() };
         let answer: FSSTAT3res = probe.connection.nfs(NFS_PROGRAM::NFSPROC3_FSSTAT, &arguments).await?;
-        *kept = Some(probe);
+        *cached = Some(probe);
 
         match answer {
             Nfs3Result::Ok(stats) => Ok(Usage {
@@ -415,6 +419,8 @@ impl Shares {
     }
 }
 
+/// Why a running server has to be replaced. A server without a loop device is still starting, so only its processes and its
+/// export are checked.
 async fn reason_to_replace(
     server: &Server,
     record: &Record,
@@ -478,8 +484,8 @@ async fn ensure_namespace(namespace: &str) -> io::Result<()> {
     ip(format!("-n {namespace} link set lo up")).await
 }
 
-async fn ip(words: String) -> io::Result<()> {
-    tokio::task::spawn_blocking(move || tool(Command::new("ip").args(words.split(' ')))).await?
+async fn ip(arguments: String) -> io::Result<()> {
+    tokio::task::spawn_blocking(move || tool(Command::new("ip").args(arguments.split(' ')))).await?
 }
 
 async fn connect(volume: ResourceId, port: u16) -> io::Result<Connection> {

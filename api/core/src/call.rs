@@ -86,7 +86,7 @@ pub struct Call {
     pub annotations: Option<Box<AnnotationChange>>,
     /// Whether the request's commit also enables deletion protection for the object.
     pub protects: bool,
-    /// If quiet, the request's commit also makes the object so.
+    /// The activity that the request's commit gives its object, if that is a quiet one.
     pub activity: ServiceActivity,
     /// If the request is part of a batch, the queue through which the batch's changes are proposed together.
     proposals: Option<Proposals>,

@@ -4,7 +4,7 @@
 //! response to their codes and parameters. A parameter that is a phrase itself has an entry of its own.
 //!
 //! The codes are those of the texts that the handler wrote out ([`Codes::record`]). A sentence without a code stays English.
-//! The operating system words its errors itself, so the common ones are known by their English.
+//! The operating system's errors have no codes, so the common ones are recognised by their English text.
 
 use axum::{
     body::{Body, HttpBody, to_bytes},

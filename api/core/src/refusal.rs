@@ -33,7 +33,7 @@ const NAMED_MAX: usize = 3;
 /// The same for a list of objects that the caller has to work through.
 const USERS_NAMED_MAX: usize = 10;
 
-/// How many of `count` items a list names. A rest of one would take as much room as its name.
+/// How many of `count` items a list names. A single remaining item is named too, because "and 1 more" is no shorter.
 fn named_count(count: usize, named_max: usize) -> usize {
     if count > named_max + 1 { named_max } else { count }
 }

@@ -49,7 +49,7 @@ async fn an_application_and_its_database_are_down_wherever_they_are_shown() {
     assert_is_down_as_in_status(&city, "apps", "shop").await;
     assert_is_down_as_in_status(&city, "databases", "ledger").await;
 
-    // The own phase ignores the probes: one of the two wanted instances is healthy.
+    // The application's own phase ignores the probes: one of the two wanted instances is healthy.
     let unasked = city.get("member", "/v1/apps/shop").await.ok();
     assert_eq!((&unasked["phase"], &unasked["verdict"]), (&json!("degraded"), &Value::Null));
 }

@@ -80,7 +80,7 @@ impl State {
         templates.flat_map(|template| template.databases.values().map(|binding| binding.database)).collect()
     }
 
-    /// The VM or application that runs behind a port. A build is no such guest, because it needs its downloads.
+    /// The VM or application that runs behind a port. A build does not count, because it needs its downloads.
     fn guest_at(&self, id: ResourceId, port: &Port) -> Option<Subject> {
         if let Some(vm) = port.vm {
             return Some(Subject::Vm(vm));

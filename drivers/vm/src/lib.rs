@@ -107,7 +107,7 @@ impl DriverError {
     }
 }
 
-/// Says what is wrong with some XML. The error's own text names only the kind of fault.
+/// Describes what is wrong with some XML. The error's own text names only the kind of fault.
 fn xml_fault(error: &quick_xml::Error) -> String {
     std::error::Error::source(error).unwrap_or(error).to_string()
 }

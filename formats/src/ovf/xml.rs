@@ -25,7 +25,7 @@ pub enum Error {
     Truncated,
 }
 
-/// Says what is wrong with some XML. The error's own text names only the kind of fault.
+/// Describes what is wrong with some XML. The error's own text names only the kind of fault.
 fn detail(error: &quick_xml::Error) -> String {
     error.source().unwrap_or(error).to_string()
 }

@@ -371,7 +371,7 @@ impl Adapter<'_> {
         Ok(())
     }
 
-    /// Names the command that activates a quiet object. For a copy, one command activates all of it.
+    /// Names the command that activates a quiet object. One command activates all parts of a copy.
     fn say_quiet(&self, record: &SavedRecord) {
         let (subject, name) = match &self.request.purpose {
             Purpose::Copy(new) => (self.request.object.subject, new),

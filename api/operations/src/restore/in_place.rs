@@ -3,7 +3,7 @@
 //! ```text
 //! restore stand-ins beside the object ─▶ stop its applications and VMs ─▶ switch and publish ─▶ start them
 //! ```
-//! The way forward again is the same [`switch`], to what the first one has set aside in the trash.
+//! A second [`switch`] undoes the restore: it returns to the data that the first one has moved to the trash.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -50,7 +50,7 @@ const REPLICA_WITHIN: Duration = Duration::from_secs(600);
 
 #[derive(Serialize, Deserialize)]
 pub struct InPlace {
-    /// Its replacements are trash entries, or have the ids that they have in the backup.
+    /// The switch to commit. Its replacements are trash entries, or still have their ids from the backup.
     pub switch: SwitchData,
     pub is_from_trash: bool,
 }
@@ -97,7 +97,7 @@ impl InPlace {
         })
     }
 
-    /// The switch to the stand-ins. `ids` maps the ids in the backup to theirs.
+    /// The switch to the stand-ins. `ids` maps the ids in the backup to the stand-ins' ids.
     pub(super) fn to_stand_ins(
         &self,
         call: &Call,
@@ -242,7 +242,7 @@ async fn await_replicas(run: &mut Run, switch: &SwitchData) -> Result<(), Proble
     Ok(())
 }
 
-/// Starts what [`switch`] has stopped, and reports the way back. Returns the services that have to work.
+/// Starts what [`switch`] has stopped, and reports the command that undoes the restore. Returns the services that have to work.
 pub async fn resume(run: &mut Run, switch: &SwitchData) -> Result<Vec<Subject>, Problem> {
     renew(run).await?;
     let stopped = run.call.made(run.record())?.stopped.clone();

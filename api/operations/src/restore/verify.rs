@@ -104,7 +104,7 @@ fn enclosing_seconds(engine: Engine, at: Timestamp) -> Option<(Timestamp, Timest
     (engine == Engine::Mysql && before != at).then_some((before, before.plus_ms(1000)))
 }
 
-/// Says so if a database can have changes from after the requested moment.
+/// Adds a note to the report if a database can have changes from after the requested moment.
 fn note_rounding(run: &Run, request: &Request, id: ResourceId) {
     let state = &run.call.state;
     if request.to == Some(request.point.at)

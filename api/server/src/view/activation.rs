@@ -1,4 +1,4 @@
-//! The status's notes about quiet services. They are no warnings, because a copy is quiet by design.
+//! The status's notes about quiet services. They are not warnings, because a copy is quiet by design.
 
 use scp_model::{Subject, Text, resource::activity::activation_command};
 use scp_state::{State, titled};

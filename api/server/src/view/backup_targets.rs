@@ -443,7 +443,7 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Naming<'_>, out: &mut W
     }
 }
 
-/// Names the VMs whose boot disk no target saves. It is no warning, because their owners have chosen such a disk.
+/// Names the VMs whose boot disk no target saves. This is not a warning, because their owners have chosen such a disk.
 pub(super) fn ephemeral_disks_note(state: &State, seen: &Seen) -> Option<Text> {
     if state.backups.targets.is_empty() {
         return None;

@@ -73,7 +73,7 @@ pub(super) fn plural(count: u64, noun: Noun) -> Text {
 
 /// Formats the first few names, and how many more there are.
 pub(super) fn named(names: &[impl Display]) -> Text {
-    // A count of one would take as much room as its name.
+    // Name a single remaining item too, because "and 1 more" is no shorter.
     let shown = if names.len() > NAMED_MAX + 1 { NAMED_MAX } else { names.len() };
     let (first, more) = names.split_at(shown);
     let first = Text::list(first);

@@ -59,7 +59,7 @@ fn ledger(city: &FakeCity) -> Database {
     city.cluster.snapshot().spec_of::<Database>(id).expect("it is a database").clone()
 }
 
-/// Runs the command that a restore's report gives for the way forward.
+/// Runs the command that a restore's report gives for undoing it.
 async fn go_forward(city: &FakeCity, done: &Value) -> Value {
     let notes = done["report"]["notes"].as_array().expect("a report has notes");
     let command =
@@ -75,7 +75,9 @@ async fn go_forward(city: &FakeCity, done: &Value) -> Value {
 #[tokio::test(start_paused = true)]
 async fn an_application_goes_back_in_place_and_forward_again() {
     let (city, then) = with_backup().await;
-    let (id, before, database) = (living(&city, Kind::App, "shop").id, shop(&city), ledger(&city));
+    let id = living(&city, Kind::App, "shop").id;
+    let before = shop(&city);
+    let database = ledger(&city);
 
     let of_release_0_4 = json!({ "kind": "app", "name": "shop", "to": Time(then) });
     city.post("member", RESTORE, of_release_0_4).await.problem("name_taken");
@@ -222,7 +224,8 @@ async fn a_vm_goes_back_with_the_firmware_of_its_disk_and_a_new_generation_id() 
         let state = city.cluster.snapshot();
         state.generation_id(&state.compute.vms[&vm])
     };
-    let (first_root, first_id) = (root(), generation_id());
+    let first_root = root();
+    let first_id = generation_id();
 
     let done = restore(&city, "member", go_back("vm", "web", then)).await;
     assert_eq!(done["phase"], "succeeded", "{done}");

@@ -45,8 +45,8 @@ async fn a_copied_project_is_quiet_as_a_whole_and_one_request_activates_it() {
     let activities = || {
         let state = city.cluster.snapshot();
         let services = state.resources_of(Kind::App).chain(state.resources_of(Kind::Database));
-        let copies = services.filter(|it| it.project != Some(DEFAULT));
-        copies.map(|it| state.activity(Subject::Resource(it.key()))).collect::<Vec<_>>()
+        let copies = services.filter(|service| service.project != Some(DEFAULT));
+        copies.map(|copy| state.activity(Subject::Resource(copy.key()))).collect::<Vec<_>>()
     };
     assert_eq!(activities(), [ServiceActivity::QuietWithProject; 2]);
 

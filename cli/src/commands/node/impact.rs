@@ -20,7 +20,7 @@ fn title(preview: &v1::DrainPreview, service: &v1::AffectedService) -> String {
 }
 
 fn listed(titles: &[String]) -> String {
-    // A count of one would take as much room as its name.
+    // Name a single remaining item too, because "and 1 more" is no shorter.
     let shown = if titles.len() > NAMED_MAX + 1 { NAMED_MAX } else { titles.len() };
     let (named, more) = titles.split_at(shown);
     let named = named.join(", ");

@@ -62,7 +62,7 @@ pub(super) async fn run(args: &Args, app: &App) -> Result<()> {
     shown
 }
 
-/// Comes last in a command's output, and is also printed with `--quiet`.
+/// Warns if the city makes no backups before a takeover. The warning comes last, and is also printed with `--quiet`.
 pub(crate) async fn warn_of_takeover(client: &Client, app: &App) {
     if awaits_takeover(client).await {
         app.out.note(NO_BACKUPS);

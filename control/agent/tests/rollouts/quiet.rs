@@ -37,7 +37,8 @@ fn quiet_shop() -> ControlPlane {
 /// The egress policy of the first instance that has this job.
 fn egress(city: &ControlPlane, job: Job) -> Option<Policy> {
     let state = &city.town.state;
-    let instance = city.status().instances.values().find(|it| it.job == job).expect("an instance");
+    let instance =
+        city.status().instances.values().find(|instance| instance.job == job).expect("an instance");
     let (id, port) = state.port_of_instance(instance).expect("a port");
     state.egress_of(id, port)
 }

@@ -35,12 +35,12 @@ pub struct Amend {
     /// Set if the command creates the object from a backup.
     #[serde(default, with = "Since::<4>")]
     pub restores: Option<Box<Restoration>>,
-    /// If quiet, the service becomes so in the same commit. Otherwise it stays as it is.
+    /// A quiet activity is set in the same commit. Any other value leaves the service's activity unchanged.
     #[serde(default, with = "Since::<5>")]
     pub activity: ServiceActivity,
 }
 
-/// Ends the [quiet](ServiceActivity) of a VM, a database, an application with its databases, or all services of a project.
+/// Activates a [quiet](ServiceActivity) VM, a database, an application with its databases, or all services of a project.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Activate {
     pub subject: Subject,

@@ -248,7 +248,7 @@ pub fn count(number: usize, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }
 
-/// The items that a list names, and the others. A rest of one would take as much room as its name.
+/// The items that a list names, and the others. A single remaining item is named too, because "and 1 more" is no shorter.
 fn folded<T>(items: &[T], named_max: usize) -> (&[T], &[T]) {
     items.split_at(if items.len() > named_max + 1 { named_max } else { items.len() })
 }

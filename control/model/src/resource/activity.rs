@@ -1,4 +1,4 @@
-//! Whether an application, a database or a VM may act on the world. See
+//! Whether an application, a database or a VM may start anything by itself. See
 //! [decision 80](../../../../docs/decisions/0080-a-copy-is-quiet.md).
 //!
 //! A *quiet* service answers its clients, and starts nothing by itself: no mail, cron job, worker, database event or
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Kind, ResourceKey, Subject};
 
-/// The stored fact. Read it with `State::activity`, which also knows of test restores and rehearsed cities.
+/// Whether a service is stored as quiet. Read it with `State::activity`, which also knows of test restores and rehearsed cities.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServiceActivity {
     #[default]

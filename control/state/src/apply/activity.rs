@@ -41,7 +41,7 @@ impl Change<'_> {
         }
     }
 
-    /// Stores the fact. An object that cannot be quiet stays as it is.
+    /// Stores a service's activity. An object that cannot be quiet stays as it is.
     pub(super) fn set_activity(&mut self, subject: Subject, activity: ServiceActivity) {
         if let Subject::Vm(id) = subject
             && let Some(vm) = self.state.compute.vms.get_mut(&id)

@@ -4,7 +4,7 @@
 //! A ──●──●──●──●──●      A's line, if A lives on
 //!           └─ B ─●──●   B's line: B was rebuilt from A
 //! ```
-//! No silence proves that a city is dead: it may be switched off. So a person declares it, with `TargetChange::TakeOver`.
+//! Silence does not prove that a city is dead: it may be switched off. So a person declares it, with `TargetChange::TakeOver`.
 //!
 //! # Guarantees
 //! - A rebuilt city only reads the targets of its original until that declaration.
@@ -21,7 +21,7 @@ use scp_model::{
 
 use crate::State;
 
-/// The most by which a new server's clock is believed to be slow. A wrong time zone stays below it.
+/// The longest lag of a new server's clock that is plausible. A wrong time zone stays below it.
 const CLOCK_ERROR_MS_MAX: u64 = DAY_MS;
 /// restic's times have only whole seconds.
 const SNAPSHOT_PRECISION_MS: u64 = 1000;

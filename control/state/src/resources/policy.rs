@@ -71,7 +71,7 @@ impl State {
         Some(Policy { rules })
     }
 
-    /// Why [`Self::egress_of`] blocks a traced packet. A missing rule comes first, because it outlasts the quiet.
+    /// Why [`Self::egress_of`] blocks a traced packet. A missing rule is reported first, because an activation would not fix it.
     pub(super) fn stopped_by_egress(
         &self,
         id: ResourceId,

@@ -74,7 +74,8 @@ fn rebuild(world: &mut World, mut saved: State) {
 
     let access = saved.backups.targets[&nas()].access.clone();
     saved.expect_recovery(&nas(), access, None).expect("the target exists");
-    let (node, public_key) = (world.node("fresh"), world.key("fresh"));
+    let node = world.node("fresh");
+    let public_key = world.key("fresh");
     let beginning = NewBeginning { node, public_key, now: world.now(), ..crate::begin_again::beginning() };
     world.state = saved.begin_again(&beginning).expect("it is rebuilt");
     must(world, "target-reach");

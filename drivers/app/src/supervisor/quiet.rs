@@ -28,7 +28,7 @@ impl Instance {
         !self.spec.order.is_isolated && self.is_quiet()
     }
 
-    /// Why something is held back, with the command that ends it.
+    /// Why mail or a worker is held back, with the command that activates the application.
     pub(super) fn quiet_reason(&self) -> String {
         format!("the application is quiet; to activate it: scpctl activate app {}", self.spec.order.name)
     }

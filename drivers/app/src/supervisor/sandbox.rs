@@ -66,7 +66,7 @@ pub(super) struct Exit {
 }
 
 impl Exit {
-    /// Why it has ended. `ended` words the description, and `exited` an ordinary exit from its status.
+    /// Why the program has ended. `ended` makes the message from a description, and `exited` from an exit code.
     pub(super) fn cause(&self, ended: fn(&dyn Display) -> Text, exited: fn(&dyn Display) -> Text) -> Text {
         match &self.description {
             Some(description) => ended(description),

@@ -1,5 +1,5 @@
-//! What a vault needs beside its backup target, on [one node](scp_state::State::vault_runner): it gets that target, and the backups of
-//! release 0.3 are restored and expire.
+//! The service that runs on [one node](scp_state::State::vault_runner) for all vaults. It adds each vault's backup target, and restores and
+//! expires the backups of release 0.3.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

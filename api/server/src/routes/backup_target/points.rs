@@ -42,7 +42,7 @@ pub(crate) async fn list_saved_points(call: Call, Params(query): Params<v1::Save
     let kind = kind.transpose()?;
     let projects = catalog::projects(&call, query.project.as_deref())?;
 
-    // A target may be called like another place, and then has the name.
+    // If a target has the name of another place, such as `trash`, `from` means the target.
     let from = query.from.as_deref();
     let is_from_target = from.is_some_and(|text| super::find(&call, text).is_ok());
 

@@ -13,7 +13,9 @@ use super::{Effect, Object, Report};
 use crate::texts;
 
 pub(super) fn report(out: &mut Report<'_>, differing: &BTreeSet<Subject>) {
-    let (before, after) = (out.before, out.after);
+    let before = out.before;
+    let after = out.after;
+
     for &subject in differing {
         if !before.is_quiet(subject) || after.is_quiet(subject) || !out.stays(subject) {
             continue;

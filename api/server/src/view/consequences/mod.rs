@@ -119,7 +119,7 @@ impl Group {
             return;
         }
 
-        // One more is kept, because a count of one would take as much room as its sentence.
+        // Keep one sentence beyond the limit, because a line that counts one more would be no shorter.
         if self.sentences.len() <= SENTENCES_MAX {
             self.sentences.push(sentence);
         } else {

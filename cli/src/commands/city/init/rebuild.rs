@@ -135,7 +135,7 @@ pub(super) async fn run(source: Source, args: &Args, app: &App) -> Result<()> {
     Ok(())
 }
 
-/// Says what each state of the databases loses, and asks for one. Returns `None` without a terminal.
+/// Prints what each state of the databases loses, and prompts for one. Returns `None` without a terminal.
 fn ask_about_databases(app: &App) -> Option<Databases> {
     if !terminal::is_there() {
         return None;

@@ -141,7 +141,7 @@ impl Snapshots {
     }
 
     /// Starts the operation that owns the export's snapshots. It adopts those left by an interrupted export.
-    /// Waits until it has taken snapshots of the remaining volumes, and returns their instant.
+    /// Waits until the operation has taken snapshots of the remaining volumes, and returns their instant.
     pub async fn request(
         &mut self,
         project: &str,

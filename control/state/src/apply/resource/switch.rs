@@ -362,7 +362,7 @@ impl Change<'_> {
         SetDataClass { subject: new, class }.apply(self)
     }
 
-    /// Points an application and all its releases at a replacement. That is no new release, so no release command runs.
+    /// Points an application and all its releases at a replacement. This creates no release, so no release command runs.
     fn rebind(&mut self, key: ResourceKey, store: Replacement) -> Verdict {
         let mut resource = Arc::unwrap_or_clone(self.state.known_resource(key)?);
         if let Spec::App(app) = &mut resource.spec {

@@ -86,7 +86,7 @@ pub(super) fn source<'a>(
 fn replaced_after(state: &State, living: ResourceId, to: Timestamp) -> Option<ResourceId> {
     let living = state.resources.get(&ResourceKey { kind: Kind::Database, id: living })?;
     for (entry, switched_at) in state.replaced_databases(living) {
-        // After a way forward, the entry is the younger one, and the times before it belong to `living`.
+        // After a restore in place is undone, the trash entry is the younger database. Earlier times belong to `living`.
         let has_existed = entry.created_at <= to.max(living.created_at);
         if has_existed && to < switched_at {
             return Some(entry.id);

@@ -50,7 +50,7 @@ pub(super) struct DatabaseCopy {
     of: String,
     /// The id of the copy, and of the operation that owns it.
     id: String,
-    /// This command has tried to delete it, and does not wait for the city again.
+    /// This command has tried to delete the copy, and does not wait for the city again.
     #[serde(skip)]
     is_abandoned: bool,
 }
@@ -145,7 +145,7 @@ impl Directory {
         true
     }
 
-    /// Discards all data of the running applications, unless the rest can still be had at their instant.
+    /// Discards all data of the running applications, unless the rest can still be downloaded as of their instant.
     pub(super) async fn review_point(&mut self, description: &Description, app: &App) -> Result<()> {
         if self.can_keep_point(description, app).await {
             return Ok(());

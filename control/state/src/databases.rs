@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Kind, Name, NodeId, ResourceId, Timestamp, Unit,
+    Kind, Name, NodeId, ResourceId, Unit,
     database::{Database, DatabaseStatus, Durability, Engine, MemberPhase},
     op::{Acks, Role},
     resource::Resource,
@@ -35,20 +35,11 @@ impl State {
         None
     }
 
-    /// The databases that a restore in place has replaced by this one and that the trash still has, each with the time
-    /// of its switch, the earliest first.
-    pub fn replaced_databases(&self, living: &Resource) -> Vec<(&Resource, Timestamp)> {
-        let mut replaced = Vec::new();
-        for entry in living.project.into_iter().flat_map(|project| self.trash_of(project)) {
-            let Some(trashed) = &entry.trashed else { continue };
-            let is_namesake = entry.key().kind == Kind::Database && entry.name == living.name;
-            if is_namesake && trashed.set_aside.is_some() {
-                replaced.push((entry, trashed.deleted_at));
-            }
-        }
-
-        replaced.sort_by_key(|(_, switched_at)| *switched_at);
-        replaced
+    /// The other databases that have had this one's place, and that the trash still has.
+    pub fn replaced_databases(&self, living: &Resource) -> Vec<&Resource> {
+        let entries = living.project.into_iter().flat_map(|project| self.trash_of(project));
+        let databases = entries.filter(|entry| entry.key().kind == Kind::Database);
+        databases.filter(|entry| living.past_tenures.iter().any(|tenure| tenure.holder == entry.id)).collect()
     }
 
     /// The name by which clients find a database.

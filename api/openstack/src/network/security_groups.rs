@@ -61,6 +61,7 @@ fn future_default(os: &Os, project: ProjectId) -> Option<Resource> {
         trashed: None,
         last_app: None,
         activity: Default::default(),
+        past_tenures: Vec::new(),
     })
 }
 

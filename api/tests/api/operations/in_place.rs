@@ -5,11 +5,11 @@ use std::sync::Arc;
 use axum::http::Method;
 use scp_client::v1::Time;
 use scp_model::{
-    Command, Digest, Kind, Subject, Timestamp, VmId,
+    Command, Digest, Kind, ResourceId, Subject, Timestamp, VmId,
     app::App,
     backup::{
         schedule::BackupSchedule,
-        target::{CatalogEntry, RepositoryKey, SavedKind},
+        target::{CatalogEntry, RepositoryKey, SavedChain, SavedKind},
     },
     command::SetVmPower,
     database::Database,
@@ -17,7 +17,10 @@ use scp_model::{
     unit::sandbox::Power,
     vm::hardware::StoreContents,
 };
-use scp_state::backup_targets::{RestoreQuery, Unresolved};
+use scp_state::{
+    State,
+    backup_targets::{RestoreQuery, Unresolved},
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -171,8 +174,7 @@ async fn a_name_means_the_living_object_with_its_earlier_backups() {
     let mut state = city.cluster.snapshot();
     let backup = state.describe_backup(own, state.time.plus_ms(MINUTE_MS)).expect("it exists");
     let entry = CatalogEntry { snapshot: Digest([99; 32]), backup, added_bytes: 0, directory: None };
-    let key = RepositoryKey { target: name("nas"), project: Some(DEFAULT) };
-    state.backups.repositories.entry(key).or_default().catalog.insert(entry.snapshot, Arc::new(entry));
+    add_to_catalog(&mut state, entry);
 
     let meant = |to| {
         let query =
@@ -291,8 +293,80 @@ async fn the_name_of_a_returned_database_reaches_the_backups_of_the_replaced_one
     order["at"] = json!(Time(then));
     city.post("member", "/v1/databases", order).await.ok();
 
-    let copy = living(&city, Kind::Database, "result").id;
-    let state = city.cluster.snapshot();
-    let source = state.spec_of::<Database>(copy).and_then(|copy| copy.from.as_ref());
-    assert_eq!(source.map(|source| source.of), Some(former));
+    assert_eq!(source_of(&city, "result"), Some(former));
+}
+
+/// The database that serves as `ledger` for the next minute, and a time within that minute.
+fn serve(city: &FakeCity) -> (ResourceId, Timestamp) {
+    let at = city.cluster.snapshot().time.plus_ms(MINUTE_MS / 2);
+    city.cluster.advance_ms(MINUTE_MS);
+    (living(city, Kind::Database, "ledger").id, at)
+}
+
+fn add_to_catalog(state: &mut State, entry: CatalogEntry) {
+    let key = RepositoryKey { target: name("nas"), project: Some(DEFAULT) };
+    state.backups.repositories.entry(key).or_default().catalog.insert(entry.snapshot, Arc::new(entry));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_time_means_the_data_that_served_then_after_any_number_of_switches() {
+    let (city, then) = with_backup().await;
+    let first = living(&city, Kind::Database, "ledger").id;
+    let mut served = vec![(first, then)];
+    let mut backups = Vec::new();
+
+    // The shop goes back, forward, and back again.
+    let mut done = restore(&city, "member", go_back("app", "shop", then)).await;
+    for switches_left in [2, 1, 0] {
+        assert_eq!(done["phase"], "succeeded", "{done}");
+        let subject = Subject::Resource(living(&city, Kind::Database, "ledger").key());
+        backups.push(city.cluster.snapshot().describe_backup(subject, then).expect("it exists"));
+        served.push(serve(&city));
+        if switches_left > 0 {
+            done = go_forward(&city, &done).await;
+        }
+    }
+    let second = served[1].0;
+    assert_eq!(served.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [first, second, first, second]);
+
+    // Only the first state of the shop has a point. The logs of both databases span all the time.
+    let mut state = city.cluster.snapshot();
+    let end = served[3].1;
+    for (number, mut backup) in (90_u8..).zip(backups) {
+        backup.at = end;
+        backup.chain = Some(SavedChain { started_at: then, from: then, position: 1 });
+        let entry = CatalogEntry { snapshot: Digest([number; 32]), backup, added_bytes: 0, directory: None };
+        add_to_catalog(&mut state, entry);
+    }
+
+    let meant = |kind, name: &str, to| {
+        let query = RestoreQuery { kind, name, projects: &[DEFAULT], to: Some(to), from: None };
+        state.restore_point(&query).ok().map(|point| point.object.subject.id())
+    };
+    for (id, at) in served.clone() {
+        assert_eq!(meant(SavedKind::Database, "ledger", at), Some(id.to_string()));
+        assert_eq!(meant(SavedKind::Share, "files", at).is_some(), id == first);
+        assert_eq!(meant(SavedKind::App, "shop", at).is_some(), id == first);
+    }
+
+    let mut state = city.cluster.snapshot();
+    for id in [first, second] {
+        let backup = &mut state.storage.databases.get_mut(&id).expect("it exists").backup;
+        backup.full_at = then;
+        backup.until = end;
+    }
+    city.cluster.reset(state);
+    for (number, (id, at)) in served.into_iter().enumerate() {
+        let copy = format!("copy-{number}");
+        let mut order = database_restore();
+        order["name"] = json!(copy);
+        order["at"] = json!(Time(at));
+        city.post("member", "/v1/databases", order).await.ok();
+        assert_eq!(source_of(&city, &copy), Some(id));
+    }
+}
+
+fn source_of(city: &FakeCity, copy: &str) -> Option<ResourceId> {
+    let id = living(city, Kind::Database, copy).id;
+    Some(city.cluster.snapshot().spec_of::<Database>(id)?.from.as_ref()?.of)
 }

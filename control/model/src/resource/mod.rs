@@ -16,7 +16,10 @@ use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use self::{activity::ServiceActivity, trash::Trashed};
+use self::{
+    activity::ServiceActivity,
+    trash::{Tenure, Trashed},
+};
 use crate::{
     Name, ProjectId, ResourceId, Since, Text, Timestamp, VmId,
     app::{App, LastApp, settings::AppSettings},
@@ -56,6 +59,9 @@ pub struct Resource {
     pub last_app: Option<Box<LastApp>>,
     #[serde(default, with = "Since::<5>")]
     pub activity: ServiceActivity,
+    /// Who had this volume's or database's place before each switch, the earliest first.
+    #[serde(default, with = "Since::<5>")]
+    pub past_tenures: Vec<Tenure>,
 }
 
 impl Resource {

@@ -46,6 +46,15 @@ pub struct SetAside {
     pub entries: u64,
 }
 
+/// A time in which a volume or database had the place that [switches](crate::command::SwitchData) pass on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tenure {
+    pub holder: ResourceId,
+    pub since: Timestamp,
+    /// The time of the switch, which belongs to the next tenure.
+    pub until: Timestamp,
+}
+
 /// What a restore needs to recreate a VM around its root volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedVm {
@@ -116,6 +125,18 @@ impl Kind {
 impl Resource {
     pub fn is_trashed(&self) -> bool {
         self.trashed.is_some()
+    }
+
+    /// The past tenures of this resource's place and then its present one, which has no end.
+    pub fn tenures(&self) -> impl Iterator<Item = Tenure> {
+        let since = self.past_tenures.last().map_or(self.created_at, |last| last.until);
+        let present = Tenure { holder: self.id, since, until: Timestamp(u64::MAX) };
+        self.past_tenures.iter().copied().chain([present])
+    }
+
+    /// The resource that had this one's place at a time; `None` before the first tenure.
+    pub fn holder_at(&self, at: Timestamp) -> Option<ResourceId> {
+        self.tenures().find(|tenure| (tenure.since..tenure.until).contains(&at)).map(|tenure| tenure.holder)
     }
 
     pub fn is_purged(&self) -> bool {

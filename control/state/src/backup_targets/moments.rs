@@ -2,6 +2,7 @@
 
 use scp_model::{ProjectId, Subject, Timestamp, backup::target::SavedKind};
 
+use super::releases::second_before;
 use crate::State;
 
 /// Whether a restore point of the time `at` has to be refused to a user who has asked for `to`.
@@ -17,6 +18,7 @@ impl State {
         database: Subject,
         to: Timestamp,
     ) -> (Option<Timestamp>, Option<Timestamp>) {
+        let spans = self.spans_in_place(project, database);
         let mut earlier = None;
         let mut later = Vec::new();
         for history in self.backup_histories(project) {
@@ -29,13 +31,29 @@ impl State {
 
                 let end =
                     self.parting_from(backup.city).map_or(backup.at, |parted_at| parted_at.min(backup.at));
-                if start > to {
-                    later.push(start);
-                } else {
-                    earlier = earlier.max(Some(end.min(to)));
+                for (since, last) in &spans {
+                    let first = start.max(*since);
+                    if first > end.min(*last) {
+                        continue;
+                    }
+
+                    if first > to {
+                        later.push(first);
+                    } else {
+                        earlier = earlier.max(Some(end.min(*last).min(to)));
+                    }
                 }
             }
         }
         (earlier, later.into_iter().min())
+    }
+
+    /// The first and last moment of each time in which a database was not set aside. Its log also spans the times between.
+    fn spans_in_place(&self, project: ProjectId, database: Subject) -> Vec<(Timestamp, Timestamp)> {
+        let (Subject::Resource(key), Some(place)) = (database, self.switched_place(project, database)) else {
+            return vec![(Timestamp(0), Timestamp(u64::MAX))];
+        };
+        let own = place.tenures().filter(|tenure| tenure.holder == key.id);
+        own.map(|tenure| (tenure.since, second_before(tenure.until))).collect()
     }
 }

@@ -1,9 +1,11 @@
 //! What a name means: the existing object, with the backups of its *predecessors*, the deleted objects of the same project,
 //! kind and name. A restore gives an object a new id while the trash has the old one, so ids do not connect them.
+//! Among the objects that restores in place have exchanged, the recorded tenures tell which one counts at a time.
 
 use scp_model::{
-    Kind, ProjectId, Subject,
+    Kind, ProjectId, ResourceKey, Subject, Timestamp,
     backup::target::{SavedKind, SavedObject},
+    resource::Resource,
 };
 
 use super::{BackupHistory, RestorePoint, RestoreQuery, Unresolved};
@@ -69,7 +71,24 @@ impl State {
         if points.len() > 1 { Err(Unresolved::Ambiguous(points)) } else { points.pop().ok_or(missing) }
     }
 
+    /// The volume or database that has the place which `store` has or had, if a switch has ever passed that place on.
+    pub(super) fn switched_place(&self, project: ProjectId, store: Subject) -> Option<&Resource> {
+        let Subject::Resource(ResourceKey { kind, id }) = store else { return None };
+        let switched = self.resources_in(project, kind).filter(|resource| !resource.past_tenures.is_empty());
+        let places = switched.filter(|resource| resource.tenures().any(|tenure| tenure.holder == id));
+        // An entry that has left the trash under another name has a place of its own.
+        places.max_by_key(|resource| resource.id == id)
+    }
+
+    /// Whether `store` had its place at a time; `None` if no switch has recorded who had it.
+    fn had_place(&self, project: ProjectId, store: Subject, at: Timestamp) -> Option<bool> {
+        let place = self.switched_place(project, store)?;
+        let holder = ResourceKey { id: place.holder_at(at)?, ..place.key() };
+        Some(Subject::Resource(holder) == store)
+    }
+
     /// A predecessor counts only for a time before it was replaced. Without a time, it counts until the object has a backup.
+    /// Data that was set aside at the requested time never counts, and without a time only for lack of other points.
     fn point_of_living(
         &self,
         project: ProjectId,
@@ -79,6 +98,14 @@ impl State {
         let mut histories = self.backup_histories(project);
         let has_backup = histories.iter().any(|history| !history.entries(living.subject).is_empty());
         histories.retain(|history| query.from.is_none_or(|from| history.key.target == *from));
+
+        let at = query.to.unwrap_or(self.time);
+        let was_serving = |point: &RestorePoint<'_>| {
+            point.sources().into_iter().all(|store| self.had_place(project, store, at) != Some(false))
+        };
+        let first_tenure =
+            self.switched_place(project, living.subject).and_then(|place| place.tenures().next());
+        let began_at = first_tenure.map_or(self.creation_time(living.subject), |tenure| tenure.since);
 
         let mut points = Vec::new();
         let mut missing = Unresolved::NoBackup;
@@ -91,16 +118,33 @@ impl State {
             subjects.retain(|subject| {
                 let Some(to) = query.to else { return !has_backup };
                 let deleted_at = history.repository.objects.get(subject).and_then(|object| object.deleted_at);
-                to < self.creation_time(living.subject) || deleted_at.is_some_and(|end| to < end)
+                let existed = to < began_at || deleted_at.is_some_and(|end| to < end);
+                self.had_place(project, *subject, to).unwrap_or(existed)
             });
             subjects.push(living.subject);
-            points.extend(subjects.into_iter().filter_map(|subject| history.point(subject, query.to)));
+
+            for subject in subjects {
+                points.extend(history.point_where(subject, query.to, &was_serving));
+                if query.to.is_none() {
+                    points.extend(history.point(subject, None));
+                }
+            }
+        }
+
+        // Tenures end with the last holder. Without them, nothing tells which of two deleted databases was in use.
+        let mut rivals = points.clone();
+        rivals.retain(|point| point.object.subject != living.subject && Some(point.at) == query.to);
+        rivals.sort_by_key(|point| point.object.subject);
+        rivals.dedup_by_key(|point| point.object.subject);
+        if living.kind == SavedKind::Database && rivals.len() > 1 {
+            return Err(Unresolved::Ambiguous(rivals));
         }
 
         // A database that has left the trash also covers the time in which its predecessor was in use, so that one wins a tie.
         let best = points.into_iter().max_by_key(|point| {
             let is_reached = self.backup_worker(point.repository, self.time).is_some();
-            (point.at, point.object.subject != living.subject, is_reached)
+            let is_preferred = point.object.subject == living.subject && was_serving(point);
+            (query.to.is_none() && is_preferred, point.at, point.object.subject != living.subject, is_reached)
         });
         best.ok_or(missing)
     }

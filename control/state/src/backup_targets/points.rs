@@ -60,6 +60,17 @@ impl<'a> RestorePoint<'a> {
     pub fn entries(&self) -> Vec<&'a CatalogEntry> {
         self.used.iter().copied().chain([self.entry]).chain(self.settings).collect()
     }
+
+    /// The objects from whose data the point is made.
+    pub(super) fn sources(&self) -> Vec<Subject> {
+        if self.object.kind == SavedKind::Vm {
+            self.entry.backup.parts.iter().map(|disk| disk.subject).collect()
+        } else if self.object.kind == SavedKind::App {
+            self.object.uses.iter().copied().chain([self.entry.backup.item.subject]).collect()
+        } else {
+            vec![self.object.subject]
+        }
+    }
 }
 
 impl<'a> BackupHistory<'a> {
@@ -114,9 +125,19 @@ impl<'a> BackupHistory<'a> {
     /// If `to` is `None`, the search excludes what a rebuild to an earlier time has discarded, and prefers
     /// backups that a wrong clock has not put into the future.
     pub fn point(&self, subject: Subject, to: Option<Timestamp>) -> Option<RestorePoint<'a>> {
+        self.point_where(subject, to, &|_| true)
+    }
+
+    /// Like [`Self::point`], among the points that `accepts` admits.
+    pub(super) fn point_where(
+        &self,
+        subject: Subject,
+        to: Option<Timestamp>,
+        accepts: &dyn Fn(&RestorePoint<'_>) -> bool,
+    ) -> Option<RestorePoint<'a>> {
         let plausible_end = self.state.time.plus_ms(HOUR_MS);
-        self.last_point(subject, to, plausible_end)
-            .or_else(|| self.last_point(subject, to, Timestamp(u64::MAX)))
+        self.last_point(subject, to, plausible_end, accepts)
+            .or_else(|| self.last_point(subject, to, Timestamp(u64::MAX), accepts))
     }
 
     /// The last complete point up to `to`. Without `to`, a backup counts up to the time that its city was
@@ -126,6 +147,7 @@ impl<'a> BackupHistory<'a> {
         subject: Subject,
         to: Option<Timestamp>,
         end: Timestamp,
+        accepts: &dyn Fn(&RestorePoint<'_>) -> bool,
     ) -> Option<RestorePoint<'a>> {
         let mut candidates = Vec::new();
         for &entry in self.entries(subject) {
@@ -140,7 +162,8 @@ impl<'a> BackupHistory<'a> {
         }
 
         candidates.sort_by_key(|(entry, limit)| entry.backup.at.min(*limit));
-        candidates.into_iter().rev().find_map(|(entry, limit)| self.point_in(entry, subject, limit))
+        let newest_first = candidates.into_iter().rev();
+        newest_first.filter_map(|(entry, limit)| self.point_in(entry, subject, limit)).find(accepts)
     }
 
     /// If a deleted project's newest restore point has no services, returns its last restore point that has

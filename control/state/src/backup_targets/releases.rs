@@ -21,7 +21,7 @@ pub(super) struct Pairing {
 }
 
 /// The last moment before `at` to which both engines restore exactly.
-fn second_before(at: Timestamp) -> Timestamp {
+pub(super) fn second_before(at: Timestamp) -> Timestamp {
     Timestamp(at.0.saturating_sub(1) / 1000 * 1000)
 }
 

@@ -173,7 +173,7 @@ impl Points<'_> {
     fn of_database_and_replaced(&self, key: ResourceKey, now: Timestamp) -> Vec<SavedPoint> {
         let mut points = self.of_database(key, now).unwrap_or_default();
         let living = self.state.resources.get(&key);
-        for (entry, _) in living.map(|living| self.state.replaced_databases(living)).unwrap_or_default() {
+        for entry in living.map(|living| self.state.replaced_databases(living)).unwrap_or_default() {
             let former = self.of_database(entry.key(), now).unwrap_or_default().into_iter();
             points.extend(former.map(|point| SavedPoint { former_id: Some(entry.id.to_string()), ..point }));
         }

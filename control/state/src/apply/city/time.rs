@@ -89,6 +89,16 @@ impl Effect for CorrectTime {
             }
         }
 
+        let switched = state.resources.values().filter(|resource| !resource.past_tenures.is_empty());
+        let switched: Vec<ResourceKey> = switched.map(|resource| resource.key()).collect();
+        for key in switched {
+            let Some(resource) = state.resources.get_mut(&key) else { continue };
+            for tenure in &mut Arc::make_mut(resource).past_tenures {
+                rewind(&mut tenure.since);
+                rewind(&mut tenure.until);
+            }
+        }
+
         state.backups.correct_time(to);
         derived::rebuild(state).expect("what was sound stays so, whatever the time");
         change.event(Subject::City, None, EventKind::TimeCorrected { from });

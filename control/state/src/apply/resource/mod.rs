@@ -254,6 +254,7 @@ impl Change<'_> {
             trashed: None,
             last_app,
             activity: if is_quiet { ServiceActivity::Quiet } else { ServiceActivity::Normal },
+            past_tenures: Vec::new(),
         };
 
         let key = resource.key();

@@ -5,11 +5,12 @@
 //! - A replacement gets the name, addresses, logins, labels, activity, backup schedules and users of what it replaces, and at least its data class.
 //! - An application or VM keeps its id. A VM's firmware state goes with its root disk.
 //! - A switch to the entries that a switch has set aside undoes that switch.
+//! - A replacement records who had its place until when, so that a restore finds the data that served at a time.
 
 use std::sync::Arc;
 
 use scp_model::{
-    Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Unit,
+    Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Timestamp, Unit,
     app::{App, Template, status::Release},
     backup::schedule::BackupSchedule,
     command::{Replacement, SetDataClass, SwitchData},
@@ -17,7 +18,7 @@ use scp_model::{
     message,
     resource::{
         Of, Resource, Spec,
-        trash::{SetAside, TrashEvent, Trashed},
+        trash::{SetAside, Tenure, TrashEvent, Trashed},
     },
     unit::sandbox::Power,
     vm::VmPhase,
@@ -29,6 +30,9 @@ use crate::{
     apply::{Change, Effect, Verdict},
     resources::{self, Draft},
 };
+
+/// The most switches that a volume or database remembers, which bounds the size of its record.
+const PAST_TENURES_MAX: usize = 100;
 
 impl Effect for SwitchData {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
@@ -188,6 +192,7 @@ impl Change<'_> {
         let trashed = Trashed { deleted_at, expires_at, vm: None, is_purged: false, set_aside: Some(mark) };
         entry.trashed = Some(Box::new(trashed));
         entry.made_for = None;
+        entry.past_tenures.clear();
         entry.generation += 1;
         if let Spec::Volume(volume) = &mut entry.spec {
             volume.vm = None;
@@ -307,11 +312,13 @@ impl Change<'_> {
             let scope = NameScope::Resources(store.present.kind, Some(project));
             self.state.derived.names.remove(&(scope, new.name.clone()));
         }
+        let past_tenures = tenures_until(&old, self.now());
         self.restore_resource(Resource {
             name: old.name.clone(),
             made_for: old.made_for,
             last_app: old.last_app.clone(),
             activity: old.activity,
+            past_tenures,
             trashed: None,
             spec,
             ..new
@@ -376,6 +383,16 @@ impl Change<'_> {
         }
         Ok(())
     }
+}
+
+/// The tenures of a place whose present holder leaves it at `now`.
+fn tenures_until(present: &Resource, now: Timestamp) -> Vec<Tenure> {
+    let forgotten = (present.past_tenures.len() + 1).saturating_sub(PAST_TENURES_MAX);
+    present
+        .tenures()
+        .skip(forgotten)
+        .map(|tenure| Tenure { until: tenure.until.min(now), ..tenure })
+        .collect()
 }
 
 fn point_at(template: &mut Template, store: Replacement) {

@@ -25,7 +25,7 @@ pub(super) fn source<'a>(
     let to = body.at.map(|at| at.0);
     let aside = body.aside.map(|at| at.0);
     let named = look.find(Kind::Database, text).map_err(|missing| missing.why)?;
-    let of = to.and_then(|to| replaced_after(look.state, named, to)).unwrap_or(named);
+    let of = to.map_or(Ok(named), |to| serving_at(look.state, named, to))?;
     let source = look.state.spec_of::<Database>(of).ok_or("it is gone")?;
 
     let key = ResourceKey { kind: Kind::Database, id: of };
@@ -82,17 +82,19 @@ pub(super) fn source<'a>(
     Ok((source, restore))
 }
 
-/// The database that had the place of `living` at the time `to`, if a restore in place has replaced it since.
-fn replaced_after(state: &State, living: ResourceId, to: Timestamp) -> Option<ResourceId> {
-    let living = state.resources.get(&ResourceKey { kind: Kind::Database, id: living })?;
-    for (entry, switched_at) in state.replaced_databases(living) {
-        // After a restore in place is undone, the trash entry is the younger database. Earlier times belong to `living`.
-        let has_existed = entry.created_at <= to.max(living.created_at);
-        if has_existed && to < switched_at {
-            return Some(entry.id);
-        }
+/// The database that had the place of `named` at the time `to`. Refused if it is gone, and its backups with it.
+fn serving_at(state: &State, named: ResourceId, to: Timestamp) -> Result<ResourceId, Text> {
+    let resource =
+        state.resources.get(&ResourceKey { kind: Kind::Database, id: named }).ok_or("it is gone")?;
+    let Some(tenure) = resource.past_tenures.iter().find(|tenure| to < tenure.until) else {
+        return Ok(named);
+    };
+    if tenure.since <= to && state.spec_of::<Database>(tenure.holder).is_some() {
+        return Ok(tenure.holder);
     }
-    None
+
+    let why = texts::point_in_time_before_was(&resource.name, &v1::Time(tenure.until));
+    Err(why.colon(&format!("scpctl backup list {}", resource.name)))
 }
 
 /// The period of the engine version whose backups contain the `requested` time, or else the latest restorable time.

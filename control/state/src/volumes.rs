@@ -108,7 +108,7 @@ impl State {
 
         // If the volume's contents were discarded, do not serve its old head, which may still be writing
         // a revert.
-        if status.contents == Contents::Untouched && self.level >= scp_model::Level::FOURTH {
+        if status.contents == Contents::Untouched && self.level >= Level::FOURTH {
             return None;
         }
         let node = self.holdout(Unit::Head(volume))?.id;

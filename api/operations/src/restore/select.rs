@@ -247,6 +247,30 @@ impl Selector<'_> {
                 ids.insert(root, volume(root_volume_id(vm)));
             }
         }
+
+        if let Some((saved, stand_in)) = self.own_root_stand_in()
+            && new.iter().any(|record| record.subject == saved)
+        {
+            ids.insert(saved, stand_in);
+        }
+    }
+
+    /// The saved disk that replaces a VM's own root disk, and its new id. The serial number marks a disk as the VM's own, and
+    /// the disk of a predecessor has another.
+    fn own_root_stand_in(&self) -> Option<(Subject, Subject)> {
+        let switch = &self.request.in_place.as_ref()?.switch;
+        let Subject::Vm(vm) = switch.subject else { return None };
+        let own = root_volume_id(vm).0.into_bytes();
+        let serial = &own[..SERIAL_BYTES];
+        let root =
+            switch.replacements.iter().find(|disk| disk.present.id.0.as_bytes().starts_with(serial))?;
+        if root.with.0.as_bytes().starts_with(serial) {
+            return None;
+        }
+
+        let mut bytes = derived(root.with.0, &[self.operation.id.0.as_bytes().as_slice()]).into_bytes();
+        bytes[..SERIAL_BYTES].copy_from_slice(serial);
+        Some((volume(root.with), volume(ResourceId(Uuid::from_bytes(bytes)))))
     }
 
     /// The object's id after the restore: its original id if possible, or else a new one.

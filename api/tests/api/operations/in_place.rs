@@ -243,6 +243,21 @@ async fn a_vm_goes_back_with_the_firmware_of_its_disk_and_a_new_generation_id() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_vm_that_goes_back_to_its_predecessor_keeps_a_disk_of_its_own() {
+    let (city, predecessor, then) = with_saved_vm().await;
+    city.delete("member", &format!("/v1/vms/{predecessor}")).await.ok();
+    let vm: VmId = city.vm("web").await.parse().expect("an id");
+    city.cluster.must(Command::SetVmPower(SetVmPower { vm, power: Power::Stopped }));
+    let first_root = city.cluster.snapshot().root_of(vm);
+
+    let done = restore(&city, "member", go_back("vm", "web", then)).await;
+    assert_eq!(done["phase"], "succeeded", "{done}");
+    let state = city.cluster.snapshot();
+    assert!(vm != predecessor && state.root_of(vm).is_some() && state.root_of(vm) != first_root);
+    assert_eq!(state.boot_volume_of(vm), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replicated_database_is_not_switched_before_it_has_a_replica() {
     let (city, then) = with_backup().await;
     city.by("member", Method::PATCH, "/v1/databases/ledger").json(json!({ "members": 2 })).send().await.ok();

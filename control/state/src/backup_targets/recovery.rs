@@ -172,6 +172,23 @@ impl<'a> Sources<'a> {
         with_lost_files.max_by_key(|point| point.at)
     }
 
+    /// The best restore point of a database up to which its applications have kept the packages that they had at `since`.
+    fn best_with_package(&self, database: Subject, since: Timestamp) -> Option<RestorePoint<'a>> {
+        let apps = self.state.apps_using(database);
+        let mut point = self.best(database, self.choice.to)?;
+        loop {
+            let limits =
+                apps.iter().filter_map(|app| self.state.package_kept_until(*app, &point.entry.backup, since));
+            let limit = limits.fold(point.at, Timestamp::min);
+            if limit == point.at {
+                return Some(point);
+            }
+
+            // The earlier point may be in an ancestor's log, which lists other releases.
+            point = self.best(database, Some(limit))?;
+        }
+    }
+
     /// Moves a database from the instant of its application's files to its latest state, if that was chosen.
     fn with_later_rows(&self, database: Subject, consistent: ChosenBackup) -> ChosenBackup {
         let state = self.state;
@@ -181,11 +198,7 @@ impl<'a> Sources<'a> {
             return consistent;
         }
 
-        let Some(newest) = self.best(database, self.choice.to) else { return consistent };
-        let apps = state.apps_using(database).into_iter();
-        let limits =
-            apps.filter_map(|app| state.package_kept_until(app, &newest.entry.backup, consistent.at));
-        let point = self.best(database, Some(limits.fold(newest.at, Timestamp::min)));
+        let point = self.best_with_package(database, consistent.at);
         let Some(point) = point.filter(|point| point.at > consistent.at) else { return consistent };
 
         ChosenBackup {

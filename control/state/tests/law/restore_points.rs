@@ -1,9 +1,11 @@
 //! Tests that an application's release, files and databases are saved and recovered together.
 
+use std::sync::Arc;
+
 use scp_model::{
-    Kind, Timestamp,
+    Digest, Kind, ResourceKey, Subject, Timestamp,
     app::status::ReleasePhase,
-    backup::target::{RecoveryChoice, RepositoryKey, RepositoryReport, SavedChain, SavedKind},
+    backup::target::{RecoveryChoice, RepositoryKey, RepositoryReport, SavedChain, SavedKind, SavedRelease},
 };
 use scp_state::{
     NewBeginning, State,
@@ -59,9 +61,8 @@ fn push(world: &mut World) {
 /// Sends the database's log since `from`.
 fn ship_log(world: &mut World, from: Timestamp) {
     let key = repository(world);
-    let database =
-        scp_model::ResourceKey { kind: Kind::Database, id: resources::id(world, Kind::Database, "shop") };
-    let mut entry = entry(world, scp_model::Subject::Resource(database));
+    let database = ResourceKey { kind: Kind::Database, id: resources::id(world, Kind::Database, "shop") };
+    let mut entry = entry(world, Subject::Resource(database));
     entry.backup.chain = Some(SavedChain { started_at: from, from, position: 1 });
     report(world, &key, RepositoryReport::Saved { ticket: None, entry });
 }
@@ -195,4 +196,33 @@ fn the_latest_rows_are_a_choice_and_end_before_the_next_package() {
 
     world.state.expect_choice(&latest);
     assert_eq!(chosen(&world, "database shop", &RecoveryChoice::default()), rows);
+}
+
+#[test]
+fn the_latest_rows_of_an_earlier_city_end_before_its_own_next_package() {
+    let (mut world, first_at) = saved_shop();
+    let saved = world.state.clone();
+    push(&mut world);
+    let app = resources::id(&mut world, Kind::App, "shop");
+    let unknown = world.state.app(app).expect("it exists").status.releases[&2].clone();
+    ship_log(&mut world, first_at);
+    rebuild(&mut world, saved);
+
+    // The only log of the next city begins with another release, so the choice falls back to the first city's.
+    let id = resources::id(&mut world, Kind::Database, "shop");
+    let mut later = entry(&world, Subject::Resource(ResourceKey { kind: Kind::Database, id }));
+    let from = world.now().plus_ms(60_000);
+    later.snapshot = Digest([0xee; 32]);
+    later.backup.at = from.plus_ms(60_000);
+    later.backup.chain = Some(SavedChain { started_at: from, from, position: 1 });
+    let release = SavedRelease { created_at: from, live_at: Some(from), package: unknown.template.package };
+    later.backup.releases.get_mut(&app).expect("the application uses it").push(release);
+
+    let key = repository(&mut world);
+    let catalog = &mut world.state.backups.repositories.get_mut(&key).expect("it exists").catalog;
+    catalog.insert(later.snapshot, Arc::new(later));
+
+    let latest = RecoveryChoice { latest_databases: Some(true), ..RecoveryChoice::default() };
+    let rows = chosen(&world, "database shop", &latest);
+    assert!(first_at < rows.at && rows.at < unknown.created_at, "{rows:?}");
 }

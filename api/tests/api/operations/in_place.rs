@@ -309,6 +309,13 @@ async fn the_name_of_a_returned_database_reaches_the_backups_of_the_replaced_one
     city.post("member", "/v1/databases", order).await.ok();
 
     assert_eq!(source_of(&city, "result"), Some(former));
+
+    // The remedy of a refused restore names the replaced database by its id.
+    let mut order = database_restore();
+    order["name"] = json!("latest");
+    order["from"] = json!(former.to_string());
+    city.post("member", "/v1/databases", order).await.ok();
+    assert_eq!(source_of(&city, "latest"), Some(former));
 }
 
 /// The database that serves as `ledger` for the next minute, and a time within that minute.

@@ -141,6 +141,16 @@ impl Keeper {
         Ok(until)
     }
 
+    /// Ends the task, and archives what the engine has committed since its last round.
+    pub(crate) async fn finish(self) -> io::Result<()> {
+        let keeping = self.keeping.clone();
+        drop(self);
+
+        // The checkpoint of a round is dated before its log files, so only a second one covers them.
+        keeping.archive(&mut None).await?;
+        keeping.archive(&mut None).await.map(drop)
+    }
+
     pub(crate) fn rehearsal(&self) -> Option<UpgradeReport> {
         self.keeping.report.borrow().rehearsal.clone()
     }

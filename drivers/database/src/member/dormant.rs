@@ -4,17 +4,23 @@
 //! A member whose added disk is missing is stopped in the same way, because its loop device would keep the failed file system
 //! from being mounted again.
 
-use std::io;
+use std::{io, time::Duration};
 
 use scp_model::{
     Fact, Text,
     fact::{MemberFact, MemberRun},
     op::{EnsureMember, Role},
 };
-use tokio::sync::{mpsc, watch};
+use tokio::{
+    sync::{mpsc, watch},
+    time::timeout,
+};
 
 use super::RunningMember;
 use crate::{place::MemberHome, storage};
+
+/// How long a primary gets to archive its last log. The way back from the trash may wait as long.
+const ARCHIVED_WITHIN: Duration = Duration::from_secs(20);
 
 /// The status to report if the member has to be stopped; `None` if it should run.
 pub(super) fn reason(place: &MemberHome, role: &Role) -> Option<MemberRun> {
@@ -42,6 +48,20 @@ pub(super) fn report(
     if is_new && order.role != Role::Dormant {
         // If the queue is full, drop the event, because the driver's next observation reports the same status.
         let _ = facts.try_send(Fact::Member(said.borrow().clone()));
+    }
+}
+
+/// Archives a primary's open log, so that the backups of a database in the trash reach its last commit.
+pub(super) async fn archive_last_log(member: &mut RunningMember) {
+    let Some(keeper) = member.keeper.take() else { return };
+    let archiving = async {
+        member.close_to_clients().await?;
+        keeper.finish().await
+    };
+
+    let outcome = timeout(ARCHIVED_WITHIN, archiving).await;
+    if let Err(error) = outcome.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        tracing::warn!(database = %member.place.database, %error, "the last log was not archived");
     }
 }
 

@@ -36,6 +36,9 @@ pub(super) async fn run(
             if order.role == Role::Dormant {
                 // The shutdown can be slow, and a restore meanwhile must not find the member serving.
                 tells.said.send_modify(|fact| fact.run = MemberRun::Starting);
+                if let Some(member) = &mut member {
+                    dormant::archive_last_log(member).await;
+                }
             }
 
             let is_stopped = dormant::stop(&place, member.take()).await && order.role == Role::Dormant;

@@ -1,6 +1,8 @@
 //! Commands for database backups and restores.
 
-use scp_client::v1::{Database, DatabaseChange, DatabaseCreate, SavedPlaceKind, SavedPointsQuery, Time};
+use scp_client::v1::{
+    Database, DatabaseChange, DatabaseCreate, SavedPlaceKind, SavedPointsQuery, Time, TrashQuery,
+};
 use scp_model::{Timestamp, database::fetched::RESTORE_REFUSED};
 
 use super::{create, find, new_password};
@@ -52,6 +54,25 @@ async fn is_only_in_target(name: &str, at: Option<Time>, app: &App) -> bool {
     has(SavedPlaceKind::Target) && !has(SavedPlaceKind::Database)
 }
 
+/// The id of the database that has replaced the trash entry `id`, if the entry's own backups reach back to `at`.
+async fn successor_of(id: &str, at: Option<Time>, app: &App) -> Option<String> {
+    id.parse::<uuid::Uuid>().ok()?;
+    let kind = Some("database".to_owned());
+    let in_trash = TrashQuery { project: None, kind: kind.clone() };
+    let entry = app.client().await.ok()?.get_trash_entry(id, &in_trash).await.ok()?;
+
+    let query = SavedPointsQuery {
+        name: Some(entry.name),
+        project: Some(entry.project.id),
+        kind,
+        from: Some("database".into()),
+        to: at,
+        ..SavedPointsQuery::default()
+    };
+    let points = places::find(&query, app).await.ok()?.items;
+    points.into_iter().find(|point| point.former_id.as_deref() == Some(id)).map(|point| point.object.id)
+}
+
 pub(crate) async fn restore(
     name: &str,
     at: Option<Time>,
@@ -61,9 +82,12 @@ pub(crate) async fn restore(
     members: Option<u8>,
     app: &App,
 ) -> Result<()> {
-    let source = find(name, app).await;
+    // A replaced database provides the backups, and its successor the settings.
+    let successor = successor_of(name, at, app).await;
+    let source = find(successor.as_deref().unwrap_or(name), app).await;
     let is_deleted = source.as_ref().is_err_and(|error| error.exit == Exit::NotFound);
-    let needs_own_backups = aside.is_some() || storage_mib.is_some() || members.is_some();
+    let needs_own_backups =
+        aside.is_some() || storage_mib.is_some() || members.is_some() || successor.is_some();
     if !needs_own_backups && (is_deleted || at.is_some()) && is_only_in_target(name, at, app).await {
         let new = new.map_or_else(|| format!("{name}-restored"), str::to_owned);
         return Box::pin(object::restore("database", &Restore::copy(name, at, new), app)).await;
@@ -104,7 +128,7 @@ pub(crate) async fn restore(
         durability: spec.durability,
         network: spec.network.as_ref().map(|network| network.id.clone()),
         password: new_password(),
-        from: Some(source.id.clone()),
+        from: Some(if successor.is_some() { name.to_owned() } else { source.id.clone() }),
         at,
         aside,
         storage_mib,

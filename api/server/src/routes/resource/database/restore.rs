@@ -24,7 +24,7 @@ pub(super) fn source<'a>(
 ) -> Result<(&'a Database, Restore), Text> {
     let to = body.at.map(|at| at.0);
     let aside = body.aside.map(|at| at.0);
-    let named = look.find(Kind::Database, text).map_err(|missing| missing.why)?;
+    let named = look.find(Kind::Database, text).or_else(|missing| replaced(look, text).ok_or(missing.why))?;
     let of = to.map_or(Ok(named), |to| serving_at(look.state, named, to))?;
     let source = look.state.spec_of::<Database>(of).ok_or("it is gone")?;
 
@@ -80,6 +80,14 @@ pub(super) fn source<'a>(
         at_least: Timestamp(0),
     };
     Ok((source, restore))
+}
+
+/// The database with this id that a restore in place has set aside. Its backups stay while the trash has it.
+fn replaced(look: &Look<'_>, text: &str) -> Option<ResourceId> {
+    let id: ResourceId = text.parse().ok()?;
+    let entry = look.state.resources.get(&ResourceKey { kind: Kind::Database, id })?;
+    let is_set_aside = entry.trashed.as_ref()?.set_aside.is_some();
+    (is_set_aside && entry.project == look.project).then_some(id)
 }
 
 /// The database that had the place of `named` at the time `to`. Refused if it is gone, and its backups with it.

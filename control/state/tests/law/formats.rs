@@ -97,7 +97,14 @@ fn a_snapshot_of_version_4_is_read() {
 
 #[test]
 fn a_snapshot_of_version_5_is_read() {
-    snapshot_is_read(5, &at_level_5());
+    let world = at_level_5();
+    snapshot_is_read(5, &world);
+
+    // A script goes on after a refused command, so check that these fields are in use.
+    let state = &world.state;
+    assert!(state.operations.running.values().any(|operation| !operation.stopped.is_empty()));
+    assert!(state.storage.volumes.values().any(|volume| volume.replaced.is_some()));
+    assert!(state.resources.values().any(|resource| !resource.past_tenures.is_empty()));
 }
 
 #[test]

@@ -43,10 +43,10 @@ fn fill(world: &mut World, line: &Line<'_>) -> OperationUpdate {
     OperationUpdate::Fill { volume, step }
 }
 
-/// Converts an image copy into a project import. Scripts select this by an operation name that starts with `import`.
-fn as_import(copy: &Work) -> Work {
+/// Converts an image copy into a workflow. Scripts select this by an operation name that starts with `import` or `in-place`.
+fn as_workflow(copy: &Work, kind: OperationKind) -> Work {
     Work::Workflow(Workflow {
-        kind: OperationKind::ProjectImport,
+        kind,
         project: copy.project(),
         subject: copy.subject(),
         name: copy.name().clone(),
@@ -74,7 +74,11 @@ pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option
         is_standalone: false,
     });
 
-    let work = if line.subject(0).starts_with("import") { as_import(&work) } else { work };
+    let work = match line.subject(0) {
+        name if name.starts_with("import") => as_workflow(&work, OperationKind::ProjectImport),
+        name if name.starts_with("in-place") => as_workflow(&work, OperationKind::BackupRestore),
+        _ => work,
+    };
     let (subject, runner) = (work.subject(), world.node(line.setting("runner").unwrap_or("a")));
     let (change, actor) = match line.subject(1) {
         "start" => (OperationChange::Start { work, runner }, root),

@@ -1,5 +1,5 @@
 //! Script commands: `trash KIND NAME`, `restore KIND NAME name=OTHER`, `purge KIND NAME`, `protect KIND NAME`,
-//! `activate KIND NAME`, `switch KIND NAME with=OTHER`.
+//! `activate KIND NAME`, `switch KIND NAME with=OTHER firmware=yes`.
 
 use scp_model::{
     Command, Kind, ProjectId, ResourceKey, Subject, VmId, command::*, resource::trash::PurgeReason,
@@ -24,7 +24,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             Command::SwitchData(Box::new(SwitchData {
                 subject: Subject::Resource(present),
                 replacements,
-                firmware: None,
+                firmware: line.setting("firmware").map(|_| Box::default()),
             }))
         }
         "purge" => {

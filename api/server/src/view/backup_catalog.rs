@@ -142,3 +142,13 @@ fn point(state: &State, point: &RestorePoint<'_>) -> v1::RestorePoint {
         former_id: None,
     }
 }
+
+/// The other cities that have written to a target.
+pub(crate) fn other_lines(state: &State, target: &Name) -> Vec<v1::BackupLine> {
+    let lines = state.other_lines(target).map(|(city, line)| v1::BackupLine {
+        city: city.to_string(),
+        last_backup_at: line.last_at.into(),
+        dead: line.is_dead,
+    });
+    lines.collect()
+}

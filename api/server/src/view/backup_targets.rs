@@ -73,12 +73,6 @@ pub(crate) fn target(
         Some(v1::BackupTargetServer { node: node_reference(state, node.id), error })
     });
 
-    let other_lines = state.other_lines(name).map(|(city, line)| v1::BackupLine {
-        city: city.to_string(),
-        last_backup_at: line.last_at.into(),
-        dead: line.is_dead,
-    });
-
     let left_out = state.left_out_of_target(name, now).into_iter();
     let city = state.backup_history(&view.city()).and_then(|history| history.point(Subject::City, None));
     let (deleting, removal_losses) = view.removal();
@@ -103,7 +97,7 @@ pub(crate) fn target(
         paused: settings.is_paused,
         hold: view.hold().map(|hold| hold.english()),
         awaits_takeover: state.awaits_takeover(name) && !state.backups.lineage.is_rehearsal,
-        other_lines: other_lines.collect(),
+        other_lines: super::backup_catalog::other_lines(state, name),
         servers: servers.collect(),
         left_out: left_out
             .map(|(id, why)| v1::LeftOutProject { project: project_reference(state, id), why: why.english() })

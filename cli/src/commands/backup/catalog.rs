@@ -4,7 +4,7 @@ use scp_client::{
     client::ClientError,
     v1::{
         BackupSchedule, BackupsForget, SavedPlaceKind, SavedPoint, SavedPointsQuery, ServiceBackups,
-        ServiceBackupsQuery,
+        ServiceBackupsList, ServiceBackupsQuery,
     },
 };
 use serde_json::json;
@@ -126,10 +126,26 @@ async fn services(order: &List, app: &App) -> Result<Vec<ServiceBackups>> {
         .service_backups(&ServiceBackupsQuery { project, name: order.name.clone(), consistency: None })
         .await
     {
-        Ok(list) => Ok(list.items),
+        Ok(list) => {
+            name_other_lines(&list, app);
+            Ok(list.items)
+        }
         // The request that lists the schedules reports an unknown project.
         Err(ClientError::Problem(problem)) if problem.status == 404 => Ok(Vec::new()),
         Err(error) => Err(error.into()),
+    }
+}
+
+/// Names the other cities in the targets. A city that was rebuilt from this one has no points in the list.
+fn name_other_lines(list: &ServiceBackupsList, app: &App) {
+    for (target, lines) in &list.other_lines {
+        for line in lines {
+            let dead = if line.dead { " It was declared dead." } else { "" };
+            app.out.talk(format!(
+                "City {} has another line of backups in {target}, and last wrote at {}.{dead}",
+                line.city, line.last_backup_at
+            ));
+        }
     }
 }
 

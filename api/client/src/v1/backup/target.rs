@@ -2,7 +2,7 @@
 
 #![allow(clippy::result_large_err, reason = "a problem is the rare path, and becomes a response")]
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use scp_model::backup::target::{TargetCredentials, TargetLocation};
 use serde::{Deserialize, Serialize};
@@ -353,6 +353,9 @@ pub struct ServiceBackupsQuery {
 pub struct ServiceBackupsList {
     /// Empty in a city without a target.
     pub items: Vec<ServiceBackups>,
+    /// The other cities that have written to these projects' targets, by the target's name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub other_lines: BTreeMap<String, Vec<BackupLine>>,
 }
 
 /// The backups of one object in all targets.

@@ -8,7 +8,7 @@ use scp_api_core::{
 };
 use scp_model::{
     Name, ProjectId, Subject, Text,
-    backup::target::{SavedKind, SavedObject, TargetChange},
+    backup::target::{RepositoryKey, SavedKind, SavedObject, TargetChange},
 };
 use scp_operations::texts as operation_texts;
 use scp_state::{
@@ -115,7 +115,20 @@ pub(crate) async fn list_service_backups(
         .flat_map(|(id, name)| view::services(&call.state, *id, name, query.name.as_deref()))
         .collect();
     items.sort_by(|a, b| (&a.project.name, &a.name, &a.kind).cmp(&(&b.project.name, &b.name, &b.kind)));
-    call.ok(&v1::ServiceBackupsList { items })
+
+    let mut other_lines = BTreeMap::new();
+    for target in call.state.backups.targets.keys() {
+        let has_backups = |project: &ProjectId| {
+            let repository = RepositoryKey { target: target.clone(), project: Some(*project) };
+            call.state.backup_history(&repository).is_some()
+        };
+        let lines = view::other_lines(&call.state, target);
+        if !lines.is_empty() && covered.keys().any(has_backups) {
+            other_lines.insert(target.to_string(), lines);
+        }
+    }
+
+    call.ok(&v1::ServiceBackupsList { items, other_lines })
 }
 
 pub(crate) async fn forget_backups(call: Call, Body(body): Body<v1::BackupsForget>) -> Answer {

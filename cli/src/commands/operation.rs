@@ -8,6 +8,7 @@ use scp_client::{
     v1::{self, Operation, OperationPhase},
 };
 use scp_workflow::{Host, job::Outcome};
+use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::{
@@ -107,6 +108,21 @@ async fn find(which: &Which, app: &App) -> Result<Operation> {
         CliError::not_found(format!("no operation is named {name}"))
             .remedy("see all: scpctl operation list --all-projects")
     })
+}
+
+/// Prints the operation that `request` starts, and leaves it running. A request that ends at once has its result printed.
+pub(crate) async fn start<T: Serialize>(
+    app: &App,
+    request: impl AsyncFnOnce(&Client) -> client::Result<T>,
+    show_result: fn(&T) -> String,
+) -> Result<()> {
+    let (sender, mut seen) = tokio::sync::mpsc::unbounded_channel();
+    let client =
+        app.client().await?.clone().with_observer(move |operation| drop(sender.send(operation.clone())));
+    tokio::select! {
+        outcome = request(&client) => app.out.data(&outcome?, show_result),
+        Some(operation) = seen.recv() => app.out.data(&operation, show),
+    }
 }
 
 /// Shows the progress of the operation that `request` waits for.

@@ -6,8 +6,8 @@ use scp_client::{
     client::{Client, ClientError},
     v1::{
         Backup, BackupEvery, BackupSchedule, BackupScheduleCreate, BackupScheduleRestore, ImageUpload,
-        Reference, Resource, SavedPoint, SavedPointsQuery, Time, Visibility, VmSnapshotCreate, Volume,
-        VolumeBackups,
+        Operation, Reference, Resource, SavedPoint, SavedPointsQuery, Time, Visibility, VmSnapshotCreate,
+        Volume, VolumeBackups,
     },
 };
 
@@ -16,7 +16,7 @@ use crate::{
     app::App,
     commands::{
         image,
-        operation::{follow, follow_through_outages},
+        operation::{self, follow, follow_through_outages},
         resource::{self, Shown},
         restore::{object, places},
         vm::snapshot,
@@ -82,6 +82,8 @@ pub struct Restore {
     /// Restore each disk, also a boot disk, into a new volume
     #[arg(long)]
     volumes: bool,
+    #[arg(skip)]
+    no_wait: bool,
 }
 
 impl Schedule {
@@ -336,10 +338,22 @@ pub(super) async fn restore(order: &Restore, app: &App) -> Result<()> {
 }
 
 /// Restores a point in a schedule's folder: as a volume, as a share, or as a snapshot of its VM.
-pub(crate) async fn restore_point(point: &SavedPoint, new: &str, app: &App) -> Result<()> {
+pub(crate) async fn restore_point(
+    point: &SavedPoint,
+    new: &str,
+    args: &object::Restore,
+    app: &App,
+) -> Result<()> {
     let missing = || CliError::failed(format!("{} has no backup", point.place));
     let (schedule, backup) = in_schedule(point).ok_or_else(missing)?;
+    let no_wait = args.no_wait();
     if point.kind == "share" {
+        if no_wait {
+            return Err(CliError::usage("a share cannot return from a schedule with --no-wait")
+                .because("it is restored as a volume, which this command then turns into a share")
+                .remedy("repeat the command without --no-wait"));
+        }
+
         app.out.talk(format!(
             "{new} will have what was in {} at {}.",
             point.object.name,
@@ -351,7 +365,8 @@ pub(crate) async fn restore_point(point: &SavedPoint, new: &str, app: &App) -> R
 
     let all_disks = point.kind == "vm";
     let name = point.object.name.clone();
-    let order = Restore { name, to: None, new: Some(new.to_owned()), all_disks, volumes: !all_disks };
+    let order =
+        Restore { name, to: None, new: Some(new.to_owned()), all_disks, volumes: !all_disks, no_wait };
     restore_scheduled(schedule, backup, &order, app).await
 }
 
@@ -380,6 +395,10 @@ async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore,
         Ok(_) => {
             let create =
                 VmSnapshotCreate { name: name.into(), backup: Some(format!("{schedule}:{}", backup.id)) };
+            if order.no_wait {
+                let request = async |client: &Client| client.create_vm_snapshot(vm, None, &create).await;
+                return operation::start(app, request, snapshot::show).await;
+            }
             return snapshot::create(vm, &create, app).await;
         }
         Err(ClientError::Problem(problem)) if problem.status == 404 => {
@@ -396,10 +415,14 @@ async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore,
     Ok(())
 }
 
+async fn start_restore(schedule: &str, backup: &Backup, name: &str, app: &App) -> Result<Operation> {
+    let request = BackupScheduleRestore { backup: backup.id.clone(), name: name.to_owned() };
+    Ok(app.client().await?.restore_scheduled_backup(schedule, &request).await?)
+}
+
 /// Restores a backup, and returns the ID of the new volume.
 async fn restore_as_volume(schedule: &str, backup: &Backup, name: &str, app: &App) -> Result<String> {
-    let request = BackupScheduleRestore { backup: backup.id.clone(), name: name.to_owned() };
-    let started = app.client().await?.restore_scheduled_backup(schedule, &request).await?;
+    let started = start_restore(schedule, backup, name, app).await?;
     let created: Reference = workflow::result(follow_through_outages(started, app).await?.report.result)?;
     Ok(created.id)
 }
@@ -416,6 +439,10 @@ async fn restore_one(
     app.out.talk(format!("{name} will have what was in {old} at {}.", moment::shown(backup.at)));
 
     if order.volumes || !backup.boots {
+        if order.no_wait {
+            return app.out.data(&start_restore(schedule, backup, &name, app).await?, operation::show);
+        }
+
         let id = restore_as_volume(schedule, backup, &name, app).await?;
         let created = if app.global.wait {
             wait::volume(app, client, &id).await?
@@ -433,7 +460,12 @@ async fn restore_one(
         ..ImageUpload::default()
     };
 
-    let created = follow(app, async |client| client.pull_image(Client::new_image_id(), &about).await).await?;
+    let pull = async |client: &Client| client.pull_image(Client::new_image_id(), &about).await;
+    if order.no_wait {
+        return operation::start(app, pull, image::show).await;
+    }
+
+    let created = follow(app, pull).await?;
     let created = if app.global.wait { wait::replicated(app, client, &created.id).await? } else { created };
     if !created.in_replicas {
         app.out.talk(format!("The restored data is in image {name}."));

@@ -173,7 +173,7 @@ pub async fn revert_data(
         merge: push::MergeOptions { conflicts: None },
         with_data: true,
         yes: args.yes,
-        no_wait: false,
+        no_wait: args.no_wait(),
     };
     change::run(&rollback, app).await
 }

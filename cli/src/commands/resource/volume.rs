@@ -249,12 +249,20 @@ async fn change_replicas(app: &App, volume: &str, change: VolumeChange) -> Resul
     show_when_ready(app, changed).await
 }
 
-async fn revert(app: &App, volume: &str, change: &VolumeChange, yes: bool) -> Result<()> {
+pub(crate) async fn start_revert(
+    app: &App,
+    volume: &str,
+    change: &VolumeChange,
+    yes: bool,
+) -> Result<Resource<Volume>> {
     let question = format!("Revert volume {volume} to {}?", change.image.as_deref().unwrap_or_default());
     let project = app.within(volume);
     let revert =
         async |client: &Client| client.change_resource::<Volume>(volume, project.as_deref(), change).await;
-    let mut changed = app.confirm_change(&question, yes || !terminal::is_there(), revert).await?;
+    app.confirm_change(&question, yes || !terminal::is_there(), revert).await
+}
+
+pub(crate) async fn await_revert(app: &App, mut changed: Resource<Volume>) -> Result<()> {
     if changed.spec.restoring {
         changed = crate::commands::vm::snapshot::reverted(&changed.id, app).await?;
     }
@@ -392,7 +400,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let image = Some(snapshot.clone());
             let change =
                 VolumeChange { image, revert: true, force: *force, purge: *purge, ..VolumeChange::default() };
-            revert(app, volume, &change, *yes).await
+            await_revert(app, start_revert(app, volume, &change, *yes).await?).await
         }
         Command::Accept { volume, server, yes } => accept(app, volume, server, *yes).await,
         Command::Check { volume } => super::volume_check::run(app, volume).await,

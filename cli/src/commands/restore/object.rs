@@ -38,6 +38,10 @@ impl Restore {
         let saved = Saved { name: name.to_owned(), from: None, no_wait: false };
         Self { saved, to, new_name: Some(new_name), from_trash: None, yes: false }
     }
+
+    pub(crate) fn no_wait(&self) -> bool {
+        self.saved.no_wait
+    }
 }
 
 #[derive(Debug, clap::Args)]

@@ -112,7 +112,7 @@ async fn restore_point(point: &SavedPoint, args: &Restore, app: &App) -> Result<
     let is_vm = point.kind == "vm";
     match (point.place_kind, args.new_name.as_deref()) {
         (SavedPlaceKind::Target, _) => object::restore(&point.kind, args, app).await,
-        (SavedPlaceKind::Schedule, Some(new)) => volumes::restore_point(point, new, app).await,
+        (SavedPlaceKind::Schedule, Some(new)) => volumes::restore_point(point, new, args, app).await,
         (SavedPlaceKind::Database, Some(new)) => copy_database(id, new, args, app).await,
         (SavedPlaceKind::Schedule | SavedPlaceKind::Database, None) => {
             let what = format!("{} restores only under another name", point.place);
@@ -122,19 +122,19 @@ async fn restore_point(point: &SavedPoint, args: &Restore, app: &App) -> Result<
         (SavedPlaceKind::Snapshot, None) if is_vm => {
             let mut revert = snapshot::Revert::to(id, source);
             revert.yes = args.yes;
+            revert.no_wait = args.no_wait();
             snapshot::revert(&revert, app).await
         }
         (SavedPlaceKind::Snapshot, None) => {
-            let revert = volume::Command::Revert {
-                volume: id.to_owned(),
-                snapshot: source.to_owned(),
-                force: false,
-                purge: false,
-                yes: args.yes,
-            };
-            volume::run(&revert, app).await
+            let change =
+                VolumeChange { image: Some(source.to_owned()), revert: true, ..VolumeChange::default() };
+            let changed = volume::start_revert(app, id, &change, args.yes).await?;
+            if args.no_wait() {
+                return app.out.data(&changed, resource::show);
+            }
+            volume::await_revert(app, changed).await
         }
-        (SavedPlaceKind::Snapshot, Some(new)) if !is_vm => copy_snapshot(point, new, app).await,
+        (SavedPlaceKind::Snapshot, Some(new)) if !is_vm => copy_snapshot(point, new, args, app).await,
         (SavedPlaceKind::Release, None) => {
             let release = source.parse().map_err(|_| CliError::failed(format!("{source} is no release")))?;
             application::revert_data(id, release, args, app).await
@@ -160,7 +160,7 @@ fn command(point: &SavedPoint, to: Option<Time>, options: &str) -> String {
 
 async fn copy_database(id: &str, new: &str, args: &Restore, app: &App) -> Result<()> {
     database::backups::restore(id, args.to, None, Some(new), None, None, app).await?;
-    if args.saved.no_wait || app.global.wait {
+    if args.no_wait() || app.global.wait {
         return Ok(());
     }
 
@@ -170,7 +170,7 @@ async fn copy_database(id: &str, new: &str, args: &Restore, app: &App) -> Result
     operation::follow_through_outages(client.get_operation(&copy.id).await?, app).await.map(drop)
 }
 
-async fn copy_snapshot(point: &SavedPoint, new: &str, app: &App) -> Result<()> {
+async fn copy_snapshot(point: &SavedPoint, new: &str, args: &Restore, app: &App) -> Result<()> {
     let order = VolumeCreate {
         name: new.to_owned(),
         project: Some(point.project.id.clone()),
@@ -181,6 +181,9 @@ async fn copy_snapshot(point: &SavedPoint, new: &str, app: &App) -> Result<()> {
 
     let client = app.client().await?;
     let created = client.create_resource::<Volume>(&order).await?;
+    if args.no_wait() {
+        return app.out.data(&created, resource::show);
+    }
     app.out.data(&wait::volume(app, client, &created.id).await?, resource::show)
 }
 

@@ -31,12 +31,15 @@ pub struct Revert {
     /// Do not ask at a terminal
     #[arg(long, short)]
     pub yes: bool,
+    #[arg(skip)]
+    pub no_wait: bool,
 }
 
 impl Revert {
     /// The revert that keeps the present contents, and asks at a terminal.
     pub fn to(vm: &str, snapshot: &str) -> Self {
-        Self { snapshot: Snapshot { vm: vm.to_owned(), name: snapshot.to_owned() }, purge: false, yes: false }
+        let snapshot = Snapshot { vm: vm.to_owned(), name: snapshot.to_owned() };
+        Self { snapshot, purge: false, yes: false, no_wait: false }
     }
 }
 
@@ -54,7 +57,7 @@ fn images(snapshot: &VmSnapshot) -> String {
     format!("{}{lack}", names.join(", "))
 }
 
-fn show(snapshot: &VmSnapshot) -> String {
+pub(crate) fn show(snapshot: &VmSnapshot) -> String {
     fields([
         ("name", snapshot.name.clone()),
         ("vm", snapshot.vm.name.clone()),
@@ -124,6 +127,9 @@ pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
     let change = async |client: &Client| client.revert_vm(vm, project.as_deref(), &request).await;
     let question = format!("Revert VM {vm} to {name}?");
     let snapshot = app.confirm_change(&question, revert.yes || !terminal::is_there(), change).await?;
+    if revert.no_wait {
+        return app.out.data(&snapshot, show);
+    }
 
     for disk in &snapshot.disks {
         // Ignore a volume that was deleted since the snapshot. It is replaced with a new volume, so there is

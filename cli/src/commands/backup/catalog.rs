@@ -107,7 +107,8 @@ async fn list_points(name: &str, order: &List, services: &[ServiceBackups], app:
         tables.insert(0, service_rows(services));
     }
     app.out.data(&all, |_| tables.join("\n"))?;
-    if points.is_empty() { Ok(()) } else { places::check_unread(&list, app) }
+    places::warn_of_unread(&list, app);
+    Ok(())
 }
 
 /// Lists the services' backups. Returns none for a label selector, because labels select only schedules.

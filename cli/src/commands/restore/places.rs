@@ -38,10 +38,14 @@ pub(crate) fn check_unread(list: &SavedPointList, app: &App) -> Result<()> {
         return Err(CliError::new(Exit::Refused, "wrong_state", what).because(unread.why.clone()));
     }
 
-    for unread in &list.unread {
-        app.out.talk(format!("warning: {} cannot be read: {}", unread.place, unread.why));
-    }
+    warn_of_unread(list, app);
     Ok(())
+}
+
+pub(crate) fn warn_of_unread(list: &SavedPointList, app: &App) {
+    for unread in &list.unread {
+        app.out.note(&format!("warning: {} cannot be read: {}", unread.place, unread.why));
+    }
 }
 
 pub(super) async fn restore(kind: &str, args: &Restore, app: &App) -> Result<()> {

@@ -105,6 +105,24 @@ async fn an_exports_copy_is_the_only_one_cannot_grow_and_expires() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_exports_copy_that_is_not_dumped_expires_despite_renewals() {
+    let (city, request) = without_quota().await;
+    let id = start(&city, &request).await;
+    renew(&city, id).await;
+    serve(&city, id);
+    assert_eq!(renew(&city, id).await["is_ready"], true);
+
+    let disk_mib = || city.cluster.snapshot().spec_of::<Database>(id).map(|copy| copy.resources.disk_mib);
+    city.cluster.advance_ms(5 * 3_600_000 + disk_mib().expect("the copy exists") * 1000);
+    sleep(Duration::from_secs(5)).await;
+    assert!(disk_mib().is_some());
+
+    city.cluster.advance_ms(3_600_000);
+    sleep(Duration::from_secs(5)).await;
+    assert!(disk_mib().is_none());
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_exports_copy_that_no_server_takes_fails_after_a_minute() {
     let (city, request) = without_quota().await;
     let id = start(&city, &request).await;

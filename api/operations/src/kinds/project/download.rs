@@ -28,6 +28,7 @@ use scp_model::{
     operation::{Operation, OperationChange, OperationKind, OperationUpdate, RELEASED, RENEWED, Workflow},
     volume::{Volume, snapshot::SnapshotOwner},
 };
+use scp_state::State;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -35,7 +36,7 @@ use uuid::Uuid;
 
 use crate::{POLL_INTERVAL, Steps, host, restore_database::await_start, workflow::seal};
 
-/// Name of the checkpoint that is saved once all snapshots have been taken.
+/// Name of the checkpoint that is saved once all snapshots have been taken. It holds that time, in milliseconds.
 pub const READY: &str = "ready";
 /// Name of the checkpoint that holds the [`instant`], in milliseconds.
 const INSTANT: &str = "instant";
@@ -46,6 +47,11 @@ const CLOCK_MARGIN_MS: u64 = 100;
 const LEASE_POLLS: u64 = 3600 / POLL_INTERVAL.as_secs();
 /// Interval at which a transfer renews the lease. The lease outlasts several failed renewals.
 const RENEW_INTERVAL: Duration = Duration::from_secs(300);
+/// How long a copy lasts despite renewals, because it takes no quota. A direct dump is no operation, and has to end within this
+/// time, so a second is added for each MiB of the copy's disk.
+const COPY_LIFE_MS: u64 = 6 * 3_600_000;
+/// How long a copy outlasts a dump, so that the client can download that and start the next.
+const AFTER_DUMP_MS: u64 = 3_600_000;
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct Plan {
@@ -90,7 +96,8 @@ impl Steps for ExportDownloadSteps {
             let report = run.live.borrow().report.clone();
             let sealed = seal(run.call.cluster(), work.project, &report).await?;
             let _ = run.update(OperationUpdate::Report(sealed)).await;
-            run.update(OperationUpdate::Checkpoint { name: READY.into(), value: String::new() }).await?;
+            let value = run.call.cluster().now().0.to_string();
+            run.update(OperationUpdate::Checkpoint { name: READY.into(), value }).await?;
         }
 
         run.live.send_modify(|live| {
@@ -103,9 +110,14 @@ impl Steps for ExportDownloadSteps {
         while silent_polls < LEASE_POLLS {
             let read = || async { Ok(cluster.read(Consistency::Linearizable).await?) };
             let state = persist(&run.live, read).await?.state;
-            let checkpoints = &run.call.made(state.operations.get(record.id))?.checkpoints;
+            let download = run.call.made(state.operations.get(record.id))?;
+            let checkpoints = &download.checkpoints;
             if checkpoints.contains_key(RELEASED) {
                 return Ok(Value::Null);
+            }
+            if has_expired_copy(&state, download, cluster.now()) {
+                return Err(Problem::new(Code::WrongState, "the export's copy of the database has expired")
+                    .remedy("Repeat the export, with the same directory."));
             }
 
             let newest = checkpoints.get(RENEWED).cloned();
@@ -120,6 +132,25 @@ impl Steps for ExportDownloadSteps {
         )
         .remedy("Repeat the export, with the same directory."))
     }
+}
+
+/// Whether a download has a database's copy that is past its life, and is not being dumped.
+fn has_expired_copy(state: &State, download: &Operation, now: Timestamp) -> bool {
+    let id = ResourceId(download.id.0);
+    let Some(copy) = state.spec_of::<Database>(id) else { return false };
+    let ready_at = download.checkpoints.get(READY).and_then(|value| value.parse().ok()).map(Timestamp);
+    let life_ms = COPY_LIFE_MS + copy.resources.disk_mib * 1000;
+    if ready_at.is_none_or(|at| now.since_ms(at) < life_ms) {
+        return false;
+    }
+
+    let subject = Subject::Resource(ResourceKey { kind: Kind::Database, id });
+    let is_dumped = state.operations.all().any(|dump| {
+        dump.work.is(OperationKind::ProjectExport)
+            && dump.work.subject() == subject
+            && dump.ended_at.is_none_or(|at| now.since_ms(at) < AFTER_DUMP_MS)
+    });
+    !is_dumped
 }
 
 /// Wraps a snapshot's byte stream so that it renews the download's lease while data flows. The client may be

@@ -112,6 +112,14 @@ impl Point {
         if self.files.contains_key(&item.path()) { self.at } else { None }
     }
 
+    /// Lets this command dump the original, and warns of that.
+    fn give_up_copy(&mut self, database: &v1::Resource<v1::Database>, cause: ClientError, app: &App) {
+        self.uncopied.insert(database.id.clone());
+        let error = CliError::from(cause);
+        let why = [vec![error.what], error.why].concat().join(": ");
+        app.out.note(&format!("warning: database {} is dumped as it is now: {why}", database.name));
+    }
+
     /// The running applications whose files were all taken at the instant.
     pub(super) fn instants(&self, description: &Description) -> BTreeMap<String, v1::Time> {
         let Some(at) = self.at else { return BTreeMap::new() };
@@ -225,7 +233,14 @@ impl Directory {
         let project = self.journal.project.clone();
         let copy = Some(v1::ExportCopy { database: database.id.clone(), at });
         let request = v1::ExportDownloadStart { volumes: Vec::new(), resumes: Vec::new(), copy };
-        let id = app.slow_client().await?.start_export_download(&project, &request).await?.id;
+        let id = match app.slow_client().await?.start_export_download(&project, &request).await {
+            Ok(operation) => operation.id,
+            Err(refusal @ ClientError::Problem(_)) => {
+                self.journal.point.give_up_copy(database, refusal, app);
+                return Ok(None);
+            }
+            Err(error) => return Err(error.into()),
+        };
         self.journal.copy =
             Some(DatabaseCopy { of: database.id.clone(), id: id.clone(), is_abandoned: false });
         self.save_journal()?;
@@ -235,10 +250,7 @@ impl Directory {
             && let Some(problem) = download.operation.error.clone()
         {
             self.journal.copy = None;
-            self.journal.point.uncopied.insert(database.id.clone());
-            let error = CliError::from(ClientError::Problem(Box::new(problem)));
-            let why = [vec![error.what], error.why].concat().join(": ");
-            app.out.note(&format!("warning: database {} is dumped as it is now: {why}", database.name));
+            self.journal.point.give_up_copy(database, ClientError::Problem(Box::new(problem)), app);
             return Ok(None);
         }
 

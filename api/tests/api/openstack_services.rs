@@ -3,7 +3,7 @@
 use axum::http::Method;
 use scp_backend::Consensus;
 use scp_model::{
-    Actor, Command, Report, ResourceId, Timestamp,
+    Actor, Command, Kind, Report, ResourceId, ResourceKey, Subject, Timestamp,
     command::AssignMember,
     database::Engine,
     fact::{MemberFact, MemberRun},
@@ -101,6 +101,30 @@ async fn an_instance_that_cannot_start_is_in_error_until_it_is_deleted() {
         assert_eq!(shown["fault"]["message"].as_str(), (expected == "ERROR").then_some(why));
     }
     os.delete(&path).await.expect(202);
+}
+
+#[tokio::test]
+async fn a_restored_mariadb_runs_its_events() {
+    let city = FakeCity::new().await;
+    report(&city, Report::Engines([(Engine::Mysql, "10.11.6".into())].into()));
+    let os = city.openstack("member").await;
+    let made = instance(&os, json!({ "name": "registry", "datastore": { "type": "mariadb" } }), 200).await;
+    let id: ResourceId = made["id"].as_str().unwrap().parse().unwrap();
+    let archive_until = |until: Timestamp| {
+        let mut state = city.cluster.state.lock().unwrap();
+        let backup = &mut state.storage.databases.get_mut(&id).unwrap().backup;
+        (backup.full_at, backup.until) = (Timestamp(1), until);
+    };
+
+    archive_until(Timestamp(1));
+    let request = json!({ "backup": { "name": "monday", "instance": made["id"] } });
+    let backup = os.post(&trove("/backups"), request).await.expect(202)["backup"].take();
+    city.cluster.advance_ms(1000);
+    archive_until(city.cluster.now());
+
+    let restore = json!({ "name": "copy", "restorePoint": { "backupRef": backup["id"] } });
+    let id = instance(&os, restore, 200).await["id"].as_str().unwrap().parse().unwrap();
+    assert!(!city.cluster.snapshot().is_quiet(Subject::Resource(ResourceKey { kind: Kind::Database, id })));
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use scp_api_core::{
 };
 use scp_client::v1;
 use scp_model::{
-    Command, Kind, Name, ResourceId,
+    Command, Kind, Name, ResourceId, ResourceKey, Subject,
     command::CreateResource,
     database::{Database, Engine, MEMBERS_MAX},
     network::spec::Network,
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::{
-    Access, FLAVOR, Size, backups, catalog,
+    Access, FLAVOR, Size, V1, backups, catalog,
     contents::{self, NewDatabase, NewUser},
     find, view,
 };
@@ -143,6 +143,12 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
         })))
     };
     os.commit_new(NameScope::Resources(Kind::Database, project), annotations, command).await?;
+
+    // Trove's API can neither show nor end the quiet of a restored MariaDB. A rehearsed city stays quiet.
+    let subject = Subject::Resource(ResourceKey { kind: Kind::Database, id });
+    if os.state.is_quiet(subject) && !os.state.backups.lineage.is_rehearsal {
+        os.run(V1::post(format!("/v1/databases/{id}/activate"), &json!({}))).await?;
+    }
 
     let (resource, database) = find(&os, &id.to_string())?;
     ok(&json!({ "instance": view(&os, resource, database) }))

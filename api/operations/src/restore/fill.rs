@@ -19,6 +19,7 @@ use super::{
     load::Loaded,
     note,
     select::Selection,
+    verify::moment_of_data,
 };
 use crate::{admission::may_mount_foreign, texts};
 
@@ -222,6 +223,8 @@ fn of_service(
         (Subject::Vm(id), _) => (Destination::Firmware(id), 0),
         (Subject::Resource(ResourceKey { kind: Kind::Database, id }), _) => {
             check_member(rehearsal, subject, id)?;
+            let engine = rehearsal.made(rehearsal.state.spec_of::<Database>(id))?.engine;
+            let at = moment_of_data(engine, at, source.entry.backup.at);
             (Destination::Database(id, at), source.entry.backup.data_bytes)
         }
         (Subject::Resource(ResourceKey { id, .. }), Subject::Resource(saved)) => {

@@ -104,6 +104,11 @@ fn enclosing_seconds(engine: Engine, at: Timestamp) -> Option<(Timestamp, Timest
     (engine == Engine::Mysql && before != at).then_some((before, before.plus_ms(1000)))
 }
 
+/// The moment that a database has after a restore to `at`, from a log that ends at `log_end`.
+pub(super) fn moment_of_data(engine: Engine, at: Timestamp, log_end: Timestamp) -> Timestamp {
+    enclosing_seconds(engine, at).map_or(at, |(_, after)| after.min(log_end))
+}
+
 /// Adds a note to the report if a database can have changes from after the requested moment.
 fn note_rounding(run: &Run, request: &Request, id: ResourceId) {
     let state = &run.call.state;
@@ -259,5 +264,13 @@ mod tests {
         assert_eq!(enclosing_seconds(Engine::Mysql, Timestamp(7_001)), seconds);
         assert_eq!(enclosing_seconds(Engine::Mysql, Timestamp(7_000)), None);
         assert_eq!(enclosing_seconds(Engine::Postgres, Timestamp(7_001)), None);
+    }
+
+    #[test]
+    fn mariadb_has_the_next_whole_second_as_far_as_its_log_goes() {
+        let moment = |engine, log_end| moment_of_data(engine, Timestamp(7_001), Timestamp(log_end)).0;
+        assert_eq!(moment(Engine::Mysql, 9_000), 8_000);
+        assert_eq!(moment(Engine::Mysql, 7_500), 7_500);
+        assert_eq!(moment(Engine::Postgres, 9_000), 7_001);
     }
 }

@@ -242,8 +242,10 @@ pub fn decrypt_variables(
 pub fn lacks_2023_cas(variables: &StoreContents) -> bool {
     let bytes = zstd::bulk::decompress(&variables.0, FILE_BYTES_MAX).unwrap_or_default();
     let has = |name: &str| bytes.windows(name.len()).any(|part| part == name.as_bytes());
-    has("Microsoft Corporation UEFI CA 2011")
-        && !(has("Microsoft UEFI CA 2023") && has("Windows UEFI CA 2023"))
+
+    // A CA is added only beside its predecessor, so only there can it be lacking.
+    (has("Microsoft Corporation UEFI CA 2011") && !has("Microsoft UEFI CA 2023"))
+        || (has("Microsoft Windows Production PCA 2011") && !has("Windows UEFI CA 2023"))
 }
 
 /// Reads a store defensively. The file belongs to the user of QEMU or swtpm, who could put a link or a pipe

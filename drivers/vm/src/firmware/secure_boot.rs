@@ -52,6 +52,12 @@ pub(super) fn with_2023_cas(flash: &[u8]) -> Option<Vec<u8>> {
     let mut rest = flash.get(variables_at..store_end)?;
     let mut updated = flash[..variables_at].to_vec();
     while rest.starts_with(&MARK) {
+        // A power cut has left only a header. OVMF ignores its sizes, and writes the next variable right behind it.
+        if rest.get(STATE_AT) == Some(&ERASED) {
+            rest = rest.get(NAME_AT..)?;
+            continue;
+        }
+
         let data_at = NAME_AT + size_at(rest, NAME_SIZE_AT)?;
         let variable = rest.get(..data_at + size_at(rest, DATA_SIZE_AT)?)?;
         rest = rest.get(variable.len().next_multiple_of(4)..).unwrap_or_default();
@@ -157,6 +163,10 @@ mod tests {
         let new = flash(30_000, &[&new_db, &other, &new_kek]);
         assert!(with_2023_cas(&old).as_ref() == Some(&new));
         assert!(with_2023_cas(&new).as_ref() == Some(&new));
+
+        let torn = &variable(&db, ERASED, &[&[0; 20_000]])[..NAME_AT];
+        let after_power_cut = flash(30_000, &[torn, &old_db, &other, &old_kek]);
+        assert!(with_2023_cas(&after_power_cut).as_ref() == Some(&new));
 
         let owners = flash(30_000, &[&variable(&db, 0x3f, &[b"own"])]);
         assert!(with_2023_cas(&owners).as_ref() == Some(&owners));

@@ -7,7 +7,7 @@ use scp_model::{
     backup::target::{CatalogEntry, HOUR_MS, RepositoryKey, SavedKind, SavedObject},
 };
 
-use super::Repository;
+use super::{Repository, releases::is_between_packages};
 use crate::State;
 
 /// The catalog of one repository, by object.
@@ -190,7 +190,7 @@ impl<'a> BackupHistory<'a> {
         subject: Subject,
         to: Timestamp,
     ) -> Option<RestorePoint<'a>> {
-        if !self.is_intact(entry) {
+        if !self.is_intact(entry) || is_between_packages(&entry.backup, subject) {
             return None;
         }
 

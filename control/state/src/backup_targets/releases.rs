@@ -25,6 +25,15 @@ pub(super) fn second_before(at: Timestamp) -> Timestamp {
     Timestamp(at.0.saturating_sub(1) / 1000 * 1000)
 }
 
+/// Whether a backup was made while a rollout was replacing an application's package. Its data then belongs to neither release.
+pub(super) fn is_between_packages(backup: &BackupDescription, app: Subject) -> bool {
+    let Subject::Resource(key) = app else { return false };
+    match backup.releases.get(&key.id).map(Vec::as_slice) {
+        Some([.., live, next]) => next.live_at.is_none() && next.package != live.package,
+        Some(_) | None => false,
+    }
+}
+
 impl State {
     /// Makes an application's settings, files and databases due in every target that has its project.
     pub(crate) fn request_restore_point(&mut self, app: ResourceId, index: u64) {

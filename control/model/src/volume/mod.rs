@@ -185,12 +185,12 @@ pub struct VolumeStatus {
     pub kept_firmware: Option<Box<KeptFirmware>>,
     /// The last revert, rebuild or restore. The generation ID of the volume's VM depends on it.
     #[serde(default, with = "Since::<5>")]
-    pub replaced: Option<Replacement>,
+    pub replaced: Option<ContentChange>,
 }
 
 /// Identifies one replacement of a volume's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replacement {
+pub struct ContentChange {
     pub index: u64,
     /// A city that is rebuilt from a backup repeats Raft indexes, but at later times.
     pub at: Timestamp,

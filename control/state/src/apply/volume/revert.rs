@@ -17,7 +17,7 @@ use scp_model::{
     EventKind, ImageId, Level, NodeId, ResourceId, Unit, message,
     resource::Resource,
     volume::{
-        Contents, Flattening, Replacement, Volume, VolumeStatus,
+        ContentChange, Contents, Flattening, Volume, VolumeStatus,
         snapshot::{Revert, RevertFault, SnapshotReport},
     },
 };
@@ -37,7 +37,7 @@ impl Change<'_> {
     /// Records that the volume's contents do not continue those that its guest last saw.
     pub(in crate::apply) fn record_replacement(&mut self, volume: ResourceId) {
         if self.state.level >= Level::FIFTH {
-            let replacement = Replacement { index: self.index, at: self.state.time };
+            let replacement = ContentChange { index: self.index, at: self.state.time };
             self.revert_status(volume).replaced = Some(replacement);
         }
     }

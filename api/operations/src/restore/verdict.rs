@@ -20,6 +20,8 @@ use crate::{POLL_INTERVAL, texts};
 
 /// How long a bad verdict may take to clear. The routers and the further probes lag behind a service that has just started.
 const CLEARS_WITHIN: Duration = Duration::from_secs(60);
+/// How long the report waits for a service that is starting, such as a guest that boots. It then says that it is.
+const STARTS_WITHIN: Duration = Duration::from_secs(120);
 
 /// Plans the subject's probes. Returns `None` if it is not meant to be running.
 pub(crate) fn service(state: &State, subject: Subject, now: Timestamp) -> Option<Service> {
@@ -46,7 +48,13 @@ fn is_bad(state: &State, verdict: &Verdict) -> bool {
 
 fn describe(checked: &Checked) -> Text {
     let Checked { service, result, .. } = checked;
-    service.kind.named(&service.name).colon(&result.reason).then(&result.remedy)
+    service.kind.named(&service.name).colon(&result.reason)
+}
+
+/// Whether a verdict may still improve after this time.
+fn is_awaited(state: &State, verdict: &Verdict, waited: Duration) -> bool {
+    let is_starting = matches!(verdict.state, ServiceState::Starting | ServiceState::Paused);
+    (is_starting && waited <= STARTS_WITHIN) || (is_bad(state, verdict) && waited <= CLEARS_WITHIN)
 }
 
 /// Adds the verdict to the report. Returns a line for each service that is down or degraded.
@@ -60,11 +68,9 @@ pub(crate) async fn conclude(run: &mut Run, subjects: &[Subject]) -> Result<Vec<
             subjects.iter().filter_map(|subject| service(state, *subject, cluster.now())).collect();
         let all = Prober::new(cluster, state, Recency::Now).check(services).await;
 
-        let fault = all.iter().find(|checked| is_bad(state, &checked.verdict)).map(describe);
-        if fault.is_none() || started_at.elapsed() > CLEARS_WITHIN {
-            break all;
-        }
-        waiting(run, fault.map(String::from));
+        let awaited = all.iter().find(|checked| is_awaited(state, &checked.verdict, started_at.elapsed()));
+        let Some(why) = awaited.map(describe) else { break all };
+        waiting(run, Some(why.into()));
         sleep(POLL_INTERVAL).await;
     };
     waiting(run, None);
@@ -75,7 +81,7 @@ pub(crate) async fn conclude(run: &mut Run, subjects: &[Subject]) -> Result<Vec<
         if checked.verdict.state == ServiceState::Working {
             working += 1;
         } else if is_bad(&run.call.state, &checked.verdict) {
-            faults.push(describe(checked));
+            faults.push(describe(checked).then(&checked.result.remedy));
         } else {
             note(run, describe(checked));
         }
@@ -90,6 +96,13 @@ pub(crate) async fn conclude(run: &mut Run, subjects: &[Subject]) -> Result<Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_guest_that_boots_is_awaited_for_a_limited_time() {
+        let booting = Verdict { state: ServiceState::Starting, cause: None, answers: false, concern: None };
+        assert!(is_awaited(&State::default(), &booting, CLEARS_WITHIN));
+        assert!(!is_awaited(&State::default(), &booting, STARTS_WITHIN * 2));
+    }
 
     #[test]
     fn only_a_rehearsal_passes_without_its_directory() {

@@ -1,11 +1,7 @@
 //! Tests of the consequences that a dry run reports.
 
 use axum::http::Method;
-use scp_model::{
-    Epoch, Report, Unit,
-    database::Engine,
-    volume::{Contents, Replica},
-};
+use scp_model::{Actor, Command, Report, command::AssignReplica, database::Engine, volume::Contents};
 use serde_json::{Value, json};
 
 use crate::{
@@ -287,21 +283,15 @@ async fn a_revert_loses_only_the_contents_of_a_used_volume() {
     assert_has(&lines, "changes: Volume data gets other contents.");
     assert!(!lines.concat().contains("for good"), "{lines:#?}");
 
+    let node = city.cluster.node;
+    let (volume, status) = city.cluster.snapshot().storage.volumes.into_iter().next().expect("the volume");
+    let assign = Command::AssignReplica(AssignReplica { volume, node, wanted: true, basis: status.revision });
+    city.cluster.apply_as(Actor::Leader(node), assign).result.expect("the node has the capacity");
+
     let mut state = city.cluster.snapshot();
-    let id = *state.storage.volumes.keys().next().expect("the volume");
-    let replica = Replica {
-        epoch: Epoch(1),
-        disk: None,
-        is_in_sync: true,
-        since: state.time,
-        defect: None,
-        accepted: None,
-        storage: Default::default(),
-    };
-    let status = state.storage.volumes.get_mut(&id).expect("the volume");
-    status.replicas.insert(city.cluster.node, replica);
+    let status = state.storage.volumes.get_mut(&volume).expect("the volume");
+    status.replicas.get_mut(&node).expect("it was assigned").is_in_sync = true;
     status.contents = Contents::Equal;
-    state.derived.seats.extend([(city.cluster.node, Unit::Replica(id))]);
     city.cluster.reset(state);
 
     let lines = dry_run(&city, "member", "PATCH /v1/volumes/data", revert).await;

@@ -1,9 +1,10 @@
 //! Tests of the consequences that a dry run reports when servers are off, or few.
 
 use scp_model::{
-    Command, Epoch, NodeId, Report, Unit,
-    command::MarkNodeDown,
-    database::{Engine, Member, MemberPhase},
+    Actor, Command, NodeId, Report,
+    command::{AssignMember, MarkNodeDown},
+    database::{Engine, MemberPhase},
+    fact::ReportBatch,
     node::Evidence,
 };
 use serde_json::{Value, json};
@@ -17,7 +18,7 @@ use crate::{
 };
 
 fn switch_off(city: &FakeCity, node: NodeId) {
-    let evidence = Evidence { leader_silence_ms: 2500, observers: Vec::new() };
+    let evidence = Evidence { leader_silence_ms: 2500, observers: vec![(city.cluster.node, Some(2500))] };
     city.cluster.must(Command::MarkNodeDown(MarkNodeDown { node, evidence }));
 }
 
@@ -27,20 +28,27 @@ fn ledger(members: usize) -> Value {
 
 /// Creates the database `ledger` with a working member on each of the nodes. The first is the primary.
 async fn run_ledger(city: &FakeCity, nodes: &[NodeId]) {
-    report(city, Report::Engines([(Engine::Mysql, "10".into())].into()));
-    let id = create(city, "/v1/databases", ledger(nodes.len())).await;
-    let time = city.cluster.snapshot().time;
-    let member = |node: NodeId| Member {
-        is_confirmed: node != nodes[0],
-        phase: if node == nodes[0] { MemberPhase::Serving } else { MemberPhase::Following },
-        ..Member::new(Epoch(1), time)
-    };
+    for &node in nodes {
+        let reports = vec![Report::Engines([(Engine::Mysql, "10".into())].into())];
+        let report = Command::Report(ReportBatch { node, reports });
+        city.cluster.apply_as(Actor::Node(node), report).result.expect("a node reports on itself");
+    }
 
-    let mut state = city.cluster.state.lock().expect("no panic");
-    let status = state.storage.databases.get_mut(&id).expect("it was created");
+    let database = create(city, "/v1/databases", ledger(nodes.len())).await;
+    for &node in nodes {
+        let basis = city.cluster.snapshot().storage.databases[&database].revision;
+        let assign = Command::AssignMember(AssignMember { database, node, wanted: true, basis });
+        city.cluster.apply_as(Actor::Leader(nodes[0]), assign).result.expect("the node has the capacity");
+    }
+
+    let mut state = city.cluster.snapshot();
+    let status = state.storage.databases.get_mut(&database).expect("it was created");
     status.primary = Some(nodes[0]);
-    status.members = nodes.iter().map(|node| (*node, member(*node))).collect();
-    state.derived.seats.extend(nodes.iter().map(|node| (*node, Unit::Member(id))));
+    for (node, member) in &mut status.members {
+        member.is_confirmed = *node != nodes[0];
+        member.phase = if *node == nodes[0] { MemberPhase::Serving } else { MemberPhase::Following };
+    }
+    city.cluster.reset(state);
 }
 
 async fn restart_ledger(city: &FakeCity) -> Vec<String> {

@@ -1,5 +1,6 @@
 //! Tests of the consequences that a dry run reports for operations and backups.
 
+use scp_client::v1::Time;
 use serde_json::{Value, json};
 
 use super::{
@@ -32,15 +33,12 @@ async fn a_rollback_with_data_replaces_the_data() {
 async fn a_restore_names_the_newer_database_in_the_trash() {
     let city = with_services().await;
     back_up(&city.cluster);
+    let saved_at = city.cluster.snapshot().time;
+    city.cluster.advance_ms(60_000);
     city.delete("member", "/v1/databases/ledger").await.ok();
 
-    let lines = dry_run(
-        &city,
-        "member",
-        RESTORE,
-        json!({ "kind": "database", "name": "ledger", "to": "2999-01-01T00:00:00Z" }),
-    )
-    .await;
+    let request = json!({ "kind": "database", "name": "ledger", "to": Time(saved_at) });
+    let lines = dry_run(&city, "member", RESTORE, request).await;
     assert_has(&lines, "replaces: Older data takes the name of database ledger, whose newer data");
 
     let copy = json!({ "kind": "database", "name": "ledger", "as": "old" });

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::http::Method;
+use scp_backend::Consensus;
 use scp_client::v1::Time;
 use scp_model::{
     Command, Digest, Kind, ResourceId, Subject, Timestamp, VmId,
@@ -29,15 +30,30 @@ use super::{
     restores::{RESTORE, restore, with_shop},
 };
 use crate::{
-    city::{DEFAULT, FakeCity, name},
+    city::{DEFAULT, FakeCity, TestCluster, name},
     two_people::{RULE, approve, opened},
 };
 
 const MINUTE_MS: u64 = 60_000;
 
+/// Stands in for the primary of each restored database, whose first full backup shows that its data is complete.
+async fn take_first_backups(cluster: Arc<TestCluster>) {
+    let mut applied = cluster.applied();
+    while applied.changed().await.is_ok() {
+        let mut state = cluster.state.lock().expect("no panic");
+        for (id, mut status) in state.storage.databases.clone() {
+            if status.backup.full_at == Timestamp(0) {
+                status.backup.full_at = state.time;
+                state.storage.databases.insert(id, status);
+            }
+        }
+    }
+}
+
 /// Returns a city whose shop was backed up a minute ago, and a time just after that backup.
 async fn with_backup() -> (FakeCity, Timestamp) {
     let city = with_shop().await;
+    tokio::spawn(take_first_backups(city.cluster.clone()));
     back_up(&city.cluster);
     let then = city.cluster.snapshot().time.plus_ms(1000);
     city.cluster.advance_ms(MINUTE_MS);
@@ -142,8 +158,8 @@ async fn a_refused_or_failed_restore_in_place_changes_nothing() {
     city.put("member", "/v1/databases/ledger/protection", json!({ "protected": false })).await.ok();
 
     let settings = || json!(city.cluster.snapshot().saved_settings(DEFAULT));
-    let before = settings();
     city.cluster.state.lock().expect("no panic").tenancy.resource_quotas.insert((DEFAULT, Kind::Database), 1);
+    let before = settings();
     assert_eq!(restore(&city, "member", request).await["error"]["code"], "quota_exceeded");
     assert_eq!(settings(), before);
 }
@@ -189,6 +205,7 @@ async fn a_name_means_the_living_object_with_its_earlier_backups() {
 /// Returns a city whose running VM `web` was backed up a minute ago, and a time just after that backup.
 async fn with_saved_vm() -> (FakeCity, VmId, Timestamp) {
     let city = with_shop().await;
+    city.image("debian").await;
     let vm = city.vm("web").await.parse().expect("an id");
     back_up(&city.cluster);
     let then = city.cluster.snapshot().time.plus_ms(1000);
@@ -299,7 +316,9 @@ async fn the_name_of_a_returned_database_reaches_the_backups_of_the_replaced_one
     assert_eq!(done["phase"], "succeeded", "{done}");
 
     let listed = city.get("member", "/v1/backups/points?name=ledger&from=database").await.ok();
-    assert_eq!(listed["items"][0]["former_id"], former.to_string(), "{listed}");
+    let points = listed["items"].as_array().expect("a list");
+    let former_ids: Vec<&Value> = points.iter().map(|point| &point["former_id"]).collect();
+    assert_eq!(former_ids, [&Value::Null, &json!(former.to_string())], "its own comes first: {listed}");
 
     let mut state = city.cluster.snapshot();
     state.storage.databases.get_mut(&former).expect("it is in the trash").backup.until = then;

@@ -58,7 +58,7 @@ impl State {
 
     /// Whether a database is lost, or its restore is incomplete. A database that is created from backups
     /// counts as incomplete until its primary first serves, which gives it a generation or a full backup.
-    pub(crate) fn database_awaits_data(&self, id: ResourceId) -> bool {
+    pub fn database_awaits_data(&self, id: ResourceId) -> bool {
         let Some((spec, status)) = self.database_with_status(id) else { return false };
         let has_served = status.generation > 0 || status.backup.full_at.0 > 0;
         status.is_lost() || status.is_restoring || spec.from.is_some() && !has_served

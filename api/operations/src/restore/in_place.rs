@@ -211,7 +211,8 @@ async fn await_replicas(run: &mut Run, switch: &SwitchData) -> Result<(), Proble
         let pair = switch.replacements.iter().find(|replacement| replacement.with == id);
 
         while let Some((database, status)) = run.call.state.database_with_status(id) {
-            if database.may_be_alone() || status.confirmed().next().is_some() {
+            let has_replica = database.may_be_alone() || status.confirmed().next().is_some();
+            if has_replica && !run.call.state.database_awaits_data(id) {
                 break;
             }
 

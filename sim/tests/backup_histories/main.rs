@@ -19,6 +19,8 @@ use scp_state::invariants;
 use self::{city::City, model::Target};
 
 const STEPS: usize = 60;
+/// In seed 119 the latest rows came from a city that had been rebuilt from an earlier point.
+const ONCE_FAILED: [u64; 1] = [119];
 /// The share, two databases, the project and the state.
 const ITEMS_IN_RUN: u64 = 5;
 
@@ -198,9 +200,10 @@ fn play(seed: u64) -> History {
 
 #[test]
 fn each_restore_equals_the_model_at_its_moment() {
+    let count = std::env::var("SCP_HISTORIES").map_or(32, |count| count.parse().expect("a number of seeds"));
     let mut steps = BTreeSet::new();
     let mut outcomes = BTreeSet::new();
-    for seed in 0..32 {
+    for seed in (0..count).chain(ONCE_FAILED) {
         let mut history = play(seed);
         steps.append(&mut history.steps);
         outcomes.append(&mut history.outcomes);
@@ -214,12 +217,4 @@ fn each_restore_equals_the_model_at_its_moment() {
 fn a_seed_gives_one_history() {
     assert_eq!(play(1).trace, play(1).trace);
     assert_ne!(play(1).trace, play(2).trace);
-}
-
-#[test]
-#[ignore = "the nightly step `seeds` runs it"]
-fn each_restore_equals_the_model_with_many_seeds() {
-    for seed in 32..2032 {
-        play(seed);
-    }
 }

@@ -198,8 +198,12 @@ impl<'a> Sources<'a> {
             return consistent;
         }
 
+        // Another city's log may continue other data, because that city may have been rebuilt from an earlier point.
+        let is_continuation = |point: &RestorePoint<'_>| {
+            point.at > consistent.at && point.entry.backup.city == consistent.entry.backup.city
+        };
         let point = self.best_with_package(database, consistent.at);
-        let Some(point) = point.filter(|point| point.at > consistent.at) else { return consistent };
+        let Some(point) = point.filter(is_continuation) else { return consistent };
 
         ChosenBackup {
             files_at: Some(consistent.at),

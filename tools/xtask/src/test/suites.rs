@@ -197,15 +197,9 @@ pub fn seeds() -> Result<Counts> {
     simulate(&["--slow", "--seeds", "0..200"])?;
     simulate(&["--departures", "--seeds", "0..200"])?;
     simulate(&["--apps", "--seeds", "0..200"])?;
-    run_counted(&mut cargo(&[
-        "test",
-        "--locked",
-        "--workspace",
-        "--test",
-        "backup_histories",
-        "--",
-        "--ignored",
-    ]))
+
+    let mut histories = cargo(&["test", "--locked", "--workspace", "--test", "backup_histories"]);
+    run_counted(histories.env("SCP_HISTORIES", "2000"))
 }
 
 fn simulate(words: &[&str]) -> Result<Counts> {

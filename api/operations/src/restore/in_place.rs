@@ -25,7 +25,7 @@ use scp_model::{
     command::{CancelTask, Replacement, SwitchData},
     database::Database,
     message,
-    resource::Spec,
+    resource::{Resource, Spec},
     site::Site,
     unit::sandbox::Power,
     vm::hardware::FirmwareStores,
@@ -261,10 +261,10 @@ pub async fn resume(run: &mut Run, switch: &SwitchData) -> Result<Vec<Subject>, 
     let workloads = state.workloads_of(&switched).into_iter();
     services.extend(workloads.filter(|workload| state.power_change(*workload, Power::Stopped).is_some()));
 
-    // An application stays, and its replacement has become the trash entry.
-    let app = switch.replacements.iter().find(|replacement| replacement.present.kind == Kind::App);
-    let first = switch.replacements.first().map(|replacement| replacement.present);
-    let entry = app.map(|app| app.key()).or(first).and_then(|key| state.trashed(Subject::Resource(key)));
+    // A store's id is preferred. An application stays, and its replacement has become the trash entry.
+    let store = switch.replacements.iter().map(|pair| pair.present).find(|key| key.kind != Kind::App);
+    let first = switch.replacements.first().map(|pair| pair.key());
+    let entry = store.or(first).and_then(|key| state.trashed(Subject::Resource(key)));
     if let Some(entry) = entry
         && let Some(trashed) = &entry.trashed
         && let Some(object) = state.saved_object(switched_object(state, switch))
@@ -272,11 +272,20 @@ pub async fn resume(run: &mut Run, switch: &SwitchData) -> Result<Vec<Subject>, 
         let until = Time(trashed.expires_at);
         let restore = ["scpctl restore", object.kind.word(), object.name.as_str()].join(" ");
         let project = project_reference(state, run.call.made(entry.project)?).name;
-        let command = format!("{restore} --project {project} --from-trash {}", entry.id);
+        let command = format!("{restore} --project {project} --from-trash {}", former_state_id(entry));
         note(run, texts::former_state_is_in_trash(&until).colon(&command));
     }
 
     Ok(services)
+}
+
+/// The id of the state that a trash entry is a part of. One application is the entry of every switch back and forth, so its
+/// id names a state only together with the switch's index.
+pub fn former_state_id(entry: &Resource) -> String {
+    match entry.trashed.as_ref().and_then(|trashed| trashed.set_aside) {
+        Some(mark) if entry.key().kind == Kind::App => format!("{}.{}", entry.id, mark.index),
+        Some(_) | None => entry.id.to_string(),
+    }
 }
 
 /// The object that has the subject's name after a switch.

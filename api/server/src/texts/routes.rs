@@ -49,6 +49,8 @@ scp_model::catalogue! {
     go_back_with_to_and_yes() = "To go back in place and keep the present state in the trash, pass --to and --yes";
     replace_needs_one_source() = "needs either a time or a trash entry, and no new name";
     from_trash_needs_replace() = "needs the field replace";
+    former_state_is_live(name) = "that state of {name} is live already, so nothing was changed";
+    restore_newer_or_backup(trash, backup) = "For the newer data, run `{trash}`. For the backup, run `{backup}`.";
     trash_lacks_former_state(name) = "the trash has no complete former state of {name} with that id";
 
     backup_target_exists_at(name, url) = "the backup target {name} exists, at {url}";

@@ -80,15 +80,17 @@ fn ledger(city: &FakeCity) -> Database {
 
 /// Runs the command that a restore's report gives for undoing it.
 async fn go_forward(city: &FakeCity, done: &Value) -> Value {
+    restore(city, "member", undoing(done)).await
+}
+
+fn undoing(done: &Value) -> Value {
     let notes = done["report"]["notes"].as_array().expect("a report has notes");
     let command =
         notes.iter().find_map(|note| note.as_str()?.split_once("scpctl restore ")).expect("a command").1;
     let words: Vec<&str> = command.split(' ').collect();
     let [kind, name, "--project", project, "--from-trash", id] = words[..] else { panic!("{command}") };
 
-    let request =
-        json!({ "kind": kind, "name": name, "project": project, "from_trash": id, "replace": true });
-    restore(city, "member", request).await
+    json!({ "kind": kind, "name": name, "project": project, "from_trash": id, "replace": true })
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,6 +125,63 @@ async fn an_application_goes_back_in_place_and_forward_again() {
     let back = go_forward(&city, &forward).await;
     assert_eq!(back["phase"], "succeeded", "{back}");
     assert_eq!(shop(&city).template.data(), after.template.data());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_return_from_the_trash_changes_nothing() {
+    let (city, then) = with_backup().await;
+    let before = shop(&city).template.data();
+    let done = restore(&city, "member", go_back("app", "shop", then)).await;
+    let forward = go_forward(&city, &done).await;
+    assert_eq!(forward["phase"], "succeeded", "{forward}");
+
+    let repeated = city.post("member", RESTORE, undoing(&done)).await.problem("wrong_state");
+    assert!(repeated.to_string().contains("is live already"), "{repeated}");
+
+    // The same application is the trash entry of both switches.
+    let state = city.cluster.snapshot();
+    let entry = state.trash().find(|entry| entry.key().kind == Kind::App).expect("it was set aside");
+    let mut ambiguous = undoing(&done);
+    ambiguous["from_trash"] = json!(entry.id.to_string());
+    city.post("member", RESTORE, ambiguous).await.problem("not_found");
+    assert_eq!(shop(&city).template.data(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_refusal_for_a_newer_trash_gives_commands_that_work() {
+    for is_from_trash in [true, false] {
+        let (city, _) = with_backup().await;
+        let before = shop(&city).template.data();
+        for path in ["apps/shop", "databases/ledger", "volumes/files"] {
+            city.delete("member", &format!("/v1/{path}")).await.ok();
+        }
+
+        let request = json!({ "kind": "app", "name": "shop" });
+        let refused = city.post("member", RESTORE, request).await.problem("wrong_state");
+        let remedy = refused["remedy"].as_str().expect("a remedy");
+        let commands: Vec<Vec<&str>> =
+            remedy.split('`').skip(1).step_by(2).map(|command| command.split(' ').collect()).collect();
+
+        if is_from_trash {
+            for command in commands[0].split(|word| *word == "&&") {
+                let [_, "trash", "restore", id] = command[..] else { panic!("{remedy}") };
+                city.post("member", &format!("/v1/trash/{id}/restore"), json!({})).await.ok();
+            }
+            let data =
+                [living(&city, Kind::Database, "ledger").key(), living(&city, Kind::Volume, "files").key()];
+            assert_eq!(before, data.into());
+        } else {
+            let [_, "restore", kind, name, "--project", project, "--from", from, "--to", to] =
+                commands[1][..]
+            else {
+                panic!("{remedy}")
+            };
+            let request = json!({ "kind": kind, "name": name, "project": project, "from": from, "to": to });
+            let done = restore(&city, "member", request).await;
+            assert_eq!(done["phase"], "succeeded", "{done}");
+        }
+        assert_eq!(shop(&city).template.data() == before, is_from_trash);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use scp_api_core::{
     authorize::{Action, Scope},
     call::{Answer, Call},
+    view::project_reference,
 };
 use scp_backend::Consistency;
 use scp_model::{
@@ -13,10 +14,15 @@ use scp_model::{
     backup::target::SavedKind,
     command::{Access, SwitchData},
     operation::Work,
+    resource::Spec,
 };
 use scp_operations::{
     Prefer,
-    restore::{Purpose, Request, authorize, in_place::InPlace, lost_parts},
+    restore::{
+        Purpose, Request, authorize,
+        in_place::{InPlace, former_state_id},
+        lost_parts,
+    },
     view as operation_view, workflow,
 };
 use scp_state::{
@@ -222,7 +228,14 @@ fn admit_from_trash(call: &Call, kind: SavedKind, name: &str, id: &str, projects
             .remedy(scp_model::texts::see_what_there().colon(&"scpctl trash list"))
     };
 
-    let entry = state.trash().find(|entry| entry.id.to_string() == id).ok_or_else(incomplete)?;
+    let namesakes = projects.iter().filter_map(|project| state.living_object(*project, kind, name));
+    let mut live_stores = namesakes.flat_map(|living| state.stores_of(living.subject));
+    if live_stores.any(|store| store.id() == id) {
+        return Err(Problem::new(Code::WrongState, texts::former_state_is_live(&shown(name)))
+            .remedy(scp_model::texts::see_what_there().colon(&"scpctl trash list")));
+    }
+
+    let entry = state.trash().find(|entry| former_state_id(entry) == id).ok_or_else(incomplete)?;
     let project = entry.project.filter(|project| projects.contains(project)).ok_or_else(incomplete)?;
     let living = state.living_object(project, kind, name).ok_or_else(incomplete)?;
     let switch = state.switch_back_to(living.subject, entry).ok_or_else(incomplete)?;
@@ -256,11 +269,31 @@ fn check_is_newest_copy(
         return Ok(());
     }
     let Some(entry) = call.state.trashed(subject) else { return Ok(()) };
+    let project = project_reference(&call.state, call.made(entry.project)?).name;
+    let to = v1::Time(point.at);
+    let restore = ["scpctl restore", point.object.kind.word(), body.name.as_str()].join(" ");
+    let mut from_backup =
+        format!("{restore} --project {project} --from {} --to {to}", point.repository.target);
+
+    // With a time, data that has outlived the object allows only a copy.
+    let timed = v1::BackupRestore { to: Some(to), ..body.clone() };
+    if check_overwrites_nothing(call, point, &timed).is_err() {
+        from_backup = format!("{from_backup} --as {}-restored", point.object.name);
+    }
+
+    // An application returns without its shares and databases, so those go first.
+    let mut entries = Vec::new();
+    if let Spec::App(app) = &entry.spec {
+        entries.extend(app.template.data().into_iter().map(Subject::Resource));
+        entries.retain(|store| call.state.is_trashed(*store));
+    }
+    entries.push(subject);
+    let commands: Vec<String> =
+        entries.iter().map(|entry| format!("scpctl trash restore {}", entry.id())).collect();
+    let from_trash = commands.join(" && ");
+
     Err(Problem::new(Code::WrongState, texts::trash_has_newer_data(&entry.trash_name()))
-        .remedy(format!(
-            "For the backup, add --to with its time, or --as with a new name. For the newer data: scpctl trash restore {}",
-            subject.id()
-        )))
+        .remedy(texts::restore_newer_or_backup(&from_trash, &from_backup)))
 }
 
 /// Refuses a restore under the original name that would have to replace data.

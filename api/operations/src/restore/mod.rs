@@ -19,7 +19,7 @@ pub mod data;
 mod fill;
 pub mod in_place;
 mod load;
-mod moment;
+pub mod moment;
 mod proof;
 mod select;
 pub(crate) mod verdict;
@@ -327,6 +327,7 @@ async fn finish_switch(
     data_bytes: u64,
 ) -> Result<Subject, Problem> {
     let services = in_place::resume(run, switch).await?;
+    moment::ask_for_backups(&run.call, request.project, &services).await;
     verify::all(run, request, services, data_bytes).await?;
     Ok(in_place::switched_object(&run.call.state, switch))
 }

@@ -87,6 +87,21 @@ fn inherited(state: &State, history: &BackupHistory<'_>, living: &SavedObject) -
         .collect()
 }
 
+/// An object's newest restore point. Until an existing object has one, its name means its predecessors' points.
+fn last_backup(
+    state: &State,
+    histories: &[BackupHistory<'_>],
+    object: &SavedObject,
+) -> Option<v1::RestorePoint> {
+    let own = histories.iter().filter_map(|history| history.point(object.subject, None));
+    if let Some(last) = own.max_by_key(|point| point.at) {
+        return Some(point(state, &last));
+    }
+
+    let living = state.saved_object(object.subject)?;
+    histories.iter().flat_map(|history| inherited(state, history, &living)).max_by_key(|point| point.at)
+}
+
 pub(super) fn has_ephemeral_disk(state: &State, subject: Subject) -> bool {
     let Subject::Vm(vm) = subject else { return false };
     state.saved_object(subject).is_some() && state.root_of(vm).is_none()
@@ -108,8 +123,6 @@ fn service(
     let failure = items.flat_map(|item| statuses(histories, item)).find_map(|status| status.failure.as_ref());
 
     let proof = own.iter().filter_map(|status| status.proof).max_by_key(|proof| proof.at);
-    let last =
-        histories.iter().filter_map(|history| history.point(subject, None)).max_by_key(|point| point.at);
     v1::ServiceBackups {
         kind: object.kind.word().into(),
         id: subject.id(),
@@ -118,7 +131,7 @@ fn service(
         deleted: state.saved_object(subject).is_none(),
         in_trash: state.trashed(subject).is_some(),
         has_ephemeral_disk: has_ephemeral_disk(state, subject),
-        last_backup: last.as_ref().map(|last| point(state, last)),
+        last_backup: last_backup(state, histories, object),
         failure: failure.map(|failure| failure.why.clone()),
         proven_at: proof.map(|proof| proof.at.into()),
         proof_duration_ms: proof.map(|proof| proof.duration_ms),

@@ -208,6 +208,27 @@ async fn a_database_goes_back_with_its_bindings_once_two_people_agree() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_returned_database_is_due_at_once_and_a_refusal_names_the_replaced_one() {
+    let (city, then) = with_backup().await;
+    let former = living(&city, Kind::Database, "ledger").id;
+    let done = restore(&city, "member", go_back("app", "shop", then)).await;
+    assert_eq!(done["phase"], "succeeded", "{done}");
+
+    let own = Subject::Resource(living(&city, Kind::Database, "ledger").key());
+    let key = RepositoryKey { target: name("nas"), project: Some(DEFAULT) };
+    let state = city.cluster.snapshot();
+    let repository = state.backups.repositories.get(&key).expect("it has backups");
+    assert!(repository.objects.get(&own).is_some_and(|status| status.due_from > 0));
+
+    // No worker makes that backup here.
+    let (_, now) = serve(&city);
+    let request = json!({ "kind": "database", "name": "ledger", "to": Time(now) });
+    let refused = city.post("member", RESTORE, request).await.problem("not_found");
+    let saved_at = Time(Timestamp(then.0 - 1000));
+    assert!(refused["remedy"].to_string().contains(&format!("{former} --to {saved_at}")), "{refused}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_refused_or_failed_restore_in_place_changes_nothing() {
     let (city, then) = with_backup().await;
     let request = go_back("app", "shop", then);
@@ -236,7 +257,7 @@ async fn a_name_means_the_living_object_with_its_earlier_backups() {
     let listed = city.get("member", "/v1/backups?name=ledger").await.ok();
     assert_eq!(listed["items"].as_array().map(Vec::len), Some(1), "{listed}");
     assert_eq!(listed["items"][0]["restore_points"][0]["former_id"], former.id());
-    assert_eq!(listed["items"][0]["last_backup"], Value::Null);
+    assert_eq!(listed["items"][0]["last_backup"]["former_id"], former.id());
 
     let copy = restore(&city, "member", json!({ "kind": "database", "name": "ledger", "as": "old" })).await;
     assert!(copy["report"]["notes"].to_string().contains(&former.id()), "{copy}");

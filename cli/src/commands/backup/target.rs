@@ -24,6 +24,8 @@ use crate::{
 
 /// How long the servers have to reach the backup target after a backup run is requested.
 const REACHED_WITHIN: Duration = Duration::from_secs(60);
+/// How long a server's fault may be outdated: a requested run makes each server test the target again.
+const RETESTED_WITHIN: Duration = Duration::from_secs(15);
 const SKIPPED: &str = "its data is lost or is being restored";
 
 #[derive(Debug, clap::Subcommand)]
@@ -283,7 +285,9 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
     let mut advanced_at = Instant::now();
     let started_at = advanced_at;
     while target.run.requested > 0 {
-        if target.run.blocked == target.run.requested && advanced_at.elapsed() >= REACHED_WITHIN {
+        let is_unusable = started_at.elapsed() >= RETESTED_WITHIN && fails_on_all_servers(&target);
+        let is_hopeless = is_unusable || advanced_at.elapsed() >= REACHED_WITHIN;
+        if target.run.blocked == target.run.requested && is_hopeless {
             let errors = target.servers.iter().find_map(|server| server.error.clone());
             let why = errors.unwrap_or_else(|| "no server that may see their data reaches the target".into());
             let what = format!("{} of {} items cannot be backed up", target.run.blocked, target.run.items);
@@ -333,6 +337,10 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
     });
 
     Ok(target)
+}
+
+fn fails_on_all_servers(target: &BackupTarget) -> bool {
+    !target.servers.is_empty() && target.servers.iter().all(|server| server.error.is_some())
 }
 
 fn activity(run: &BackupTargetRun) -> String {

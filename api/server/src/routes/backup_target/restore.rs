@@ -10,7 +10,7 @@ use scp_api_core::{
 };
 use scp_backend::Consistency;
 use scp_model::{
-    Command, Level, Name, ProjectId, Subject,
+    Command, Level, Name, ProjectId, Subject, Timestamp,
     backup::target::SavedKind,
     command::{Access, SwitchData},
     operation::Work,
@@ -22,6 +22,7 @@ use scp_operations::{
         Purpose, Request, authorize,
         in_place::{InPlace, former_state_id},
         lost_parts,
+        moment::Moment,
     },
     view as operation_view, workflow,
 };
@@ -91,22 +92,59 @@ async fn start(mut call: Call, body: v1::BackupRestore, purpose: Purpose) -> Ans
 async fn admit_at_moment(call: &mut Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
     let admitted = admit_when_listed(call, body, purpose.clone()).await;
     let Some(v1::Time(to)) = body.to else { return admitted };
-    if is_not_found(&admitted) && SavedKind::from_word(&body.kind) == Some(SavedKind::Database) {
-        // The moment may be before the first backup.
-        let newest = v1::BackupRestore { to: None, ..body.clone() };
-        let Ok((request, _)) = admit(call, &newest, purpose) else { return admitted };
-        return Err(request.refuse_moment(call, body, to));
-    }
+    let newest = v1::BackupRestore { to: None, ..body.clone() };
+    let is_dry_run = call.is_dry_run();
 
-    let (mut request, owner) = admitted?;
-    request.assume_shipped_log(call, to);
-    if !request.misses(to) {
-        return Ok((request, owner));
-    }
+    // The moment may be before the first backup, or in the time of a database that has no backup yet.
+    let lacks_point =
+        is_not_found(&admitted) && SavedKind::from_word(&body.kind) == Some(SavedKind::Database);
+    let moment = if !lacks_point {
+        let (mut request, owner) = admitted?;
+        if !request.misses(to) {
+            return Ok((request, owner));
+        }
 
-    request.ship_log(call, to).await?;
-    let (request, owner) = admit(call, body, purpose)?;
-    if request.misses(to) { Err(request.refuse_moment(call, body, to)) } else { Ok((request, owner)) }
+        let moment = request.moment(to);
+        if is_dry_run && moment.can_ship_log(call) {
+            request.assume_shipped_log(to);
+            return Ok((request, owner));
+        }
+        moment
+    } else if let Some(moment) = moment_of_living(call, body, to)? {
+        if is_dry_run && moment.can_ship_log(call) {
+            let (mut request, owner) = admit(call, &newest, purpose)?;
+            request.assume_shipped_log(to);
+            return Ok((request, owner));
+        }
+        moment
+    } else {
+        let Ok((request, _)) = admit(call, &newest, purpose.clone()) else { return admitted };
+        request.moment(to)
+    };
+
+    moment.ship_log(call).await?;
+    let admitted = admit(call, body, purpose);
+    let misses = admitted.as_ref().is_ok_and(|(request, _)| request.misses(to));
+    if misses || is_not_found(&admitted) { Err(moment.refuse(call, body)) } else { admitted }
+}
+
+/// The moment `to` of the one existing database that a request names, if it or a predecessor has backups.
+fn moment_of_living(call: &Call, body: &v1::BackupRestore, to: Timestamp) -> Result<Option<Moment>, Problem> {
+    let state = &call.state;
+    let target = body.from.as_deref().map(|text| find(call, text)).transpose()?;
+
+    let mut moments = Vec::new();
+    for project in catalog::projects(call, body.project.as_deref())?.into_keys() {
+        let Some(database) = state.living_object(project, SavedKind::Database, &body.name) else { continue };
+        let has_backups = state.backup_histories(project).iter().any(|history| {
+            !history.entries(database.subject).is_empty()
+                || !state.predecessors(history, &database).is_empty()
+        });
+        if has_backups && call.allowed(Action::ResourceManage, Scope::Project(project)) {
+            moments.push(Moment { project, database, target: target.clone(), to });
+        }
+    }
+    Ok(if moments.len() == 1 { moments.pop() } else { None })
 }
 
 /// Like [`admit`], but does not deny a backup that a rebuilt city has yet to find, such as that of a project

@@ -4,10 +4,18 @@
 use scp_client::{
     client::{self, Client, ClientError},
     problem::Code,
-    v1::{DryRunResult, Problem},
+    v1::{ConsequenceEffect, DryRunResult, Problem},
 };
 
 use crate::{app::App, error::Result, output::Out, terminal};
+
+/// The option of a command that asks only if its change is disruptive.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub struct Consent {
+    /// Do not ask at a terminal, even if the change interrupts or deletes something
+    #[arg(long, short)]
+    pub yes: bool,
+}
 
 impl App {
     /// Asks as [`Self::confirm`] does, and then makes the change.
@@ -34,20 +42,52 @@ impl App {
         terminal::confirm(question, yes)
     }
 
+    /// Asks as [`Self::confirm`] does, but only at a terminal, and only if the change interrupts or deletes something.
+    pub async fn confirm_disruption<T>(
+        &self,
+        question: &str,
+        consent: Consent,
+        change: impl AsyncFn(&Client) -> client::Result<T>,
+    ) -> Result<()> {
+        if consent.yes || !terminal::is_there() {
+            return Ok(());
+        }
+
+        let result = self.dry_run(change).await?;
+        if !result.consequences.iter().any(|consequence| is_disruptive(consequence.effect)) {
+            return Ok(());
+        }
+
+        self.show_consequences(result)?;
+        terminal::confirm(question, consent.yes)
+    }
+
     /// Prints the consequences of a change. At a terminal, fails with the refusal that the change would get.
     pub async fn show_dry_run<T>(&self, change: impl AsyncFn(&Client) -> client::Result<T>) -> Result<()> {
-        // The consequences belong to the question, which `--quiet` does not hide.
-        let out = Out { quiet: false, ..self.out };
-        let DryRunResult { consequences, refusal } = match self.client().await?.rehearse(change).await {
-            Ok(result) => result,
-            Err(error) if error.problem().is_some_and(has_no_dry_run) => return Ok(()),
+        self.show_consequences(self.dry_run(change).await?)
+    }
+
+    /// The result is empty if the city cannot tell.
+    async fn dry_run<T>(&self, change: impl AsyncFn(&Client) -> client::Result<T>) -> Result<DryRunResult> {
+        match self.client().await?.rehearse(change).await {
+            Ok(result) => Ok(result),
+            Err(error) if error.problem().is_some_and(has_no_dry_run) => Ok(DryRunResult::default()),
             // The change may still work: a city without a quorum can be shut down.
             Err(error) => {
-                out.talk(format!("warning: the consequences are unknown: {error}"));
-                return Ok(());
+                self.question_out().talk(format!("warning: the consequences are unknown: {error}"));
+                Ok(DryRunResult::default())
             }
-        };
+        }
+    }
 
+    /// The consequences belong to the question, which `--quiet` does not hide.
+    fn question_out(&self) -> Out {
+        Out { quiet: false, ..self.out }
+    }
+
+    fn show_consequences(&self, result: DryRunResult) -> Result<()> {
+        let out = self.question_out();
+        let DryRunResult { consequences, refusal } = result;
         for consequence in consequences {
             out.talk(&consequence.text);
         }
@@ -62,6 +102,11 @@ impl App {
             None => Ok(()),
         }
     }
+}
+
+fn is_disruptive(effect: ConsequenceEffect) -> bool {
+    use ConsequenceEffect::{Deletes, Interrupts, Replaces, Trashes};
+    matches!(effect, Deletes | Replaces | Trashes | Interrupts)
 }
 
 /// Release 0.4 lacks the route.

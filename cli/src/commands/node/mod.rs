@@ -188,6 +188,9 @@ async fn remove(args: &Removal, app: &App, client: &Client) -> Result<()> {
         app.out.talk("It is down, so its removal loses any mail that is still in its queue.");
     }
     impact::say(app, impact::describe_removal(name, &preview));
+    if client.status().await.is_ok_and(|status| status.nodes_total == 3) {
+        app.out.talk("With two servers left, the city no longer survives the loss of a server.");
+    }
 
     let question = format!("Remove {name} for good?");
     let remove = async |client: &Client| client.remove_node(&node.id, args.force).await;
@@ -195,7 +198,7 @@ async fn remove(args: &Removal, app: &App, client: &Client) -> Result<()> {
         app.confirm(&question, args.yes, &remove).await?;
     } else {
         // A script needs no `--yes` here: without force, the city refuses a removal that would stop a service.
-        if (node.down.is_some() || !preview.fewer_replicas.is_empty()) && terminal::is_there() {
+        if terminal::is_there() {
             if node.draining && node.down.is_none() {
                 // The request follows the handover, before which a dry run would refuse it.
                 terminal::confirm(&question, args.yes)?;
@@ -205,7 +208,9 @@ async fn remove(args: &Removal, app: &App, client: &Client) -> Result<()> {
         }
         wait::handed_over(app, client, &node).await?;
     }
-    remove(client).await?;
+
+    // The server answers only after the surplus replicas are gone.
+    remove(&app.slow_client().await?).await?;
     app.out.talk(format!("{name} is no longer a member."));
     if args.force {
         app.out.talk(

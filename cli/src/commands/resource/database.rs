@@ -9,9 +9,12 @@ mod shown;
 mod upgrade;
 mod users;
 
-use scp_client::v1::{
-    Database, DatabaseChange, DatabaseCreate, DatabaseLogQuery, DatabasePublic, Durability, OneQuery,
-    Resource, Time,
+use scp_client::{
+    client::Client,
+    v1::{
+        Database, DatabaseChange, DatabaseCreate, DatabaseLogQuery, DatabasePublic, Durability, OneQuery,
+        Resource, Time,
+    },
 };
 use scp_formats::push::new_password;
 use scp_workflow::dump::DatabaseLogin;
@@ -24,7 +27,9 @@ use crate::{
     error::{CliError, Exit, Result},
     moment::moment,
     output::fields,
-    quantity, wait,
+    quantity,
+    question::Consent,
+    wait,
 };
 
 /// Databases that survive their servers: PostgreSQL and MySQL
@@ -124,6 +129,8 @@ pub enum Command {
     Switchover {
         /// Name or id of the database
         name: String,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Where its members are, and why there are no more: the reason for each node, and the remedy
     Explain {
@@ -242,10 +249,14 @@ struct Created {
     password: String,
 }
 
-async fn change(name: &str, change: DatabaseChange, app: &App) -> Result<()> {
+async fn change(name: &str, change: DatabaseChange, consent: Consent, app: &App) -> Result<()> {
     let client = app.client().await?;
     let project = app.within(name);
-    let changed = client.change_resource::<Database>(name, project.as_deref(), &change).await?;
+    let send =
+        async |client: &Client| client.change_resource::<Database>(name, project.as_deref(), &change).await;
+    app.confirm_disruption(&format!("Change database {name}?"), consent, &send).await?;
+
+    let changed = send(client).await?;
     let restarts = change.restart.is_some() || change.memory_mib.is_some() || change.vcpus.is_some();
     let changed = match app.global.wait {
         true if restarts => wait::database_restarted(app, client, &changed.id).await?,
@@ -269,9 +280,11 @@ async fn logs(name: &str, server: Option<&str>, app: &App) -> Result<()> {
     app.out.data(&String::from_utf8_lossy(&log).into_owned(), Clone::clone)
 }
 
-async fn switch_over(name: &str, app: &App) -> Result<()> {
+async fn switch_over(name: &str, consent: Consent, app: &App) -> Result<()> {
     let client = app.client().await?;
     let id = find(name, app).await?.id;
+    let switch = async |client: &Client| client.switch_over(&id).await;
+    app.confirm_disruption(&format!("Make another member of {name} the primary?"), consent, &switch).await?;
 
     // Wait for starting replicas before the switchover. Commits on a new primary may be waiting for a
     // replica, and a switchover would close those clients' sessions.
@@ -291,7 +304,7 @@ async fn switch_over(name: &str, app: &App) -> Result<()> {
         Exit::Timeout => CliError { why: vec!["the switchover was not started".into()], ..error },
         _ => error,
     })?;
-    client.switch_over(&database.id).await?;
+    switch(client).await?;
 
     if app.global.wait {
         let primary = wait::database(app, client, &database.id).await?.spec.primary;
@@ -323,7 +336,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Protection(command) => super::protect::<Database>(command, app).await,
         Command::Change(changed) => {
             let (name, order) = changed.order();
-            change(name, order, app).await
+            change(name, order, changed.consent(), app).await
         }
         Command::Settings(command) => settings::run(command, app).await,
         Command::Create {
@@ -382,7 +395,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let pem = app.client().await?.database_authority(name, &query).await?;
             app.out.data(&String::from_utf8_lossy(&pem).into_owned(), Clone::clone)
         }
-        Command::Switchover { name } => switch_over(name, app).await,
+        Command::Switchover { name, consent } => switch_over(name, *consent, app).await,
         Command::Explain { name } => explain::copies::<Database>(name, app).await,
         Command::Logs { name, server } => logs(name, server.as_deref(), app).await,
         Command::Upgrade(args) => upgrade::run(args, app).await,

@@ -13,7 +13,9 @@ use crate::{
     commands::vm::explain,
     error::{CliError, Exit, Result},
     output::mib,
-    quantity, terminal, wait,
+    quantity,
+    question::Consent,
+    terminal, wait,
 };
 
 /// Disks that survive their servers
@@ -63,6 +65,8 @@ pub enum Command {
     Detach {
         /// Name or id of the volume
         volume: String,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Make a volume larger; the guest sees it immediately
     #[command(visible_alias = "grow")]
@@ -161,6 +165,8 @@ pub enum Command {
     Encrypt {
         /// Name or id of the volume
         volume: String,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Change the number of replicas
     Replicas {
@@ -169,6 +175,8 @@ pub enum Command {
         /// Number of replicas
         #[arg(value_parser = clap::value_parser!(u8).range(1..=3))]
         count: u8,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -242,6 +250,13 @@ pub(super) async fn wait_until_served(app: &App, volume: &str) -> Result<()> {
         .await
 }
 
+async fn confirm(app: &App, volume: &str, change: &VolumeChange, consent: Consent) -> Result<()> {
+    let project = app.within(volume);
+    let send =
+        async |client: &Client| client.change_resource::<Volume>(volume, project.as_deref(), change).await;
+    app.confirm_disruption(&format!("Change volume {volume}?"), consent, send).await
+}
+
 /// Changes a volume. With `--wait` it returns when the replicas are in sync.
 async fn change_replicas(app: &App, volume: &str, change: VolumeChange) -> Result<()> {
     let client = app.client().await?;
@@ -312,9 +327,11 @@ async fn clone(app: &App, volume: &str, name: &str, vm: Option<String>) -> Resul
     show_created(app, &order, copies::clone(app, volume, order.clone(), false).await?).await
 }
 
-async fn encrypt(app: &App, volume: &str) -> Result<()> {
+async fn encrypt(app: &App, volume: &str, consent: Consent) -> Result<()> {
     let client = app.client().await?;
     let change = VolumeChange { encrypt: true, ..VolumeChange::default() };
+    confirm(app, volume, &change, consent).await?;
+
     let mut changed =
         client.change_resource::<Volume>(volume, app.within(volume).as_deref(), &change).await?;
     if app.global.wait {
@@ -380,9 +397,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             change(volume, VolumeChange { vm: Some(vm.clone()), ..VolumeChange::default() }).await?;
             taken_up(app, Some(vm)).await
         }
-        Command::Detach { volume } => {
+        Command::Detach { volume, consent } => {
             let vm = vm_of(app, volume).await?;
-            change(volume, VolumeChange { vm: Some(String::new()), ..VolumeChange::default() }).await?;
+            let detach = VolumeChange { vm: Some(String::new()), ..VolumeChange::default() };
+            confirm(app, volume, &detach, *consent).await?;
+            change(volume, detach).await?;
             taken_up(app, vm.as_deref()).await
         }
         Command::Resize { volume, size } => {
@@ -412,13 +431,14 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             )
             .await
         }
-        Command::Encrypt { volume } => encrypt(app, volume).await,
+        Command::Encrypt { volume, consent } => encrypt(app, volume, *consent).await,
         Command::Explain { volume } => explain::copies::<Volume>(volume, app).await,
         Command::ExportIscsi(order) => super::iscsi::create(order, app).await,
         Command::Export { volume, file } => copies::export(app, volume, file).await,
-        Command::Replicas { volume, count } => {
-            change_replicas(app, volume, VolumeChange { replicas: Some(*count), ..VolumeChange::default() })
-                .await
+        Command::Replicas { volume, count, consent } => {
+            let order = VolumeChange { replicas: Some(*count), ..VolumeChange::default() };
+            confirm(app, volume, &order, *consent).await?;
+            change_replicas(app, volume, order).await
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use scp_client::v1::{DatabaseChange, DatabasePublic};
 
-use crate::quantity;
+use crate::{quantity, question::Consent};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Changed {
@@ -19,17 +19,23 @@ pub enum Changed {
         /// Whether clients of the public address must use TLS [default: true, or as it is if it is public already]
         #[arg(long, value_name = "BOOL")]
         require_tls: Option<bool>,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Remove its public address: only VMs of its project reach it then
     Private {
         /// Name or id of the database
         name: String,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Restart its engines, replicas first; clients are cut off for a moment
     #[command(visible_alias = "reboot")]
     Restart {
         /// Name or id of the database
         name: String,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Encrypt it: each member stops in turn and copies its data
     ///
@@ -37,6 +43,8 @@ pub enum Changed {
     Encrypt {
         /// Name or id of the database
         name: String,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Change its disk, memory, processors or number of members
     ///
@@ -57,6 +65,8 @@ pub enum Changed {
         /// Number of members
         #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3), group = "size")]
         members: Option<u8>,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Change settings of its engine, for example work_mem=16MB timezone=Europe/Lisbon
     ///
@@ -67,6 +77,8 @@ pub enum Changed {
         /// The settings with their new values
         #[arg(value_name = "KEY=VALUE", value_parser = assignment, required = true)]
         settings: Vec<(String, Option<String>)>,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Reset settings of its engine to their defaults
     Unset {
@@ -75,6 +87,8 @@ pub enum Changed {
         /// Names of the settings
         #[arg(value_name = "KEY", required = true)]
         settings: Vec<String>,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Install an extension, for example pg_trgm or postgis
     Extension {
@@ -85,6 +99,8 @@ pub enum Changed {
         /// Stop installing it in new databases; existing ones keep it
         #[arg(long)]
         remove: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Create a further database in it
     #[command(visible_alias = "database")]
@@ -102,44 +118,59 @@ fn assignment(text: &str) -> Result<(String, Option<String>), &'static str> {
 }
 
 impl Changed {
+    pub fn consent(&self) -> Consent {
+        match self {
+            Self::Public { consent, .. }
+            | Self::Private { consent, .. }
+            | Self::Restart { consent, .. }
+            | Self::Encrypt { consent, .. }
+            | Self::Resize { consent, .. }
+            | Self::Set { consent, .. }
+            | Self::Unset { consent, .. }
+            | Self::Extension { consent, .. } => *consent,
+            // A further database disrupts nothing.
+            Self::AddDatabase { .. } => Consent { yes: true },
+        }
+    }
+
     /// The database's name, and the requested change.
     pub fn order(&self) -> (&str, DatabaseChange) {
         let mut change = DatabaseChange::default();
         let name = match self {
-            Self::Public { name, allow, external_network, require_tls } => {
+            Self::Public { name, allow, external_network, require_tls, .. } => {
                 let external_network = external_network.clone();
                 let allow = allow.clone();
                 change.public = Some(DatabasePublic { external_network, allow, requires_tls: *require_tls });
                 name
             }
-            Self::Private { name } => {
+            Self::Private { name, .. } => {
                 change.private = Some(true);
                 name
             }
-            Self::Encrypt { name } => {
+            Self::Encrypt { name, .. } => {
                 change.encrypt = true;
                 name
             }
-            Self::Restart { name } => {
+            Self::Restart { name, .. } => {
                 change.restart = Some(true);
                 name
             }
-            Self::Set { name, settings } => {
+            Self::Set { name, settings, .. } => {
                 change.settings = settings.iter().cloned().collect();
                 name
             }
-            Self::Unset { name, settings } => {
+            Self::Unset { name, settings, .. } => {
                 change.settings = settings.iter().map(|setting| (setting.clone(), None)).collect();
                 name
             }
-            Self::Resize { name, storage, memory, vcpus, members } => {
+            Self::Resize { name, storage, memory, vcpus, members, .. } => {
                 change.memory_mib = *memory;
                 change.vcpus = *vcpus;
                 change.storage_mib = *storage;
                 change.members = *members;
                 name
             }
-            Self::Extension { name, extension, remove } => {
+            Self::Extension { name, extension, remove, .. } => {
                 if *remove {
                     change.without_extension = Some(extension.clone());
                 } else {

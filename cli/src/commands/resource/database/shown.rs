@@ -35,7 +35,11 @@ fn backups(backup: &DatabaseBackup) -> String {
     format!("full backup at {}, PITR until {}; test restore {checked}", backup.full_at, backup.until)
 }
 
-fn safety(durability: Durability) -> &'static str {
+fn safety(durability: Durability, members: u8) -> &'static str {
+    if members == 1 {
+        return "its only member has each transaction: losing that server may lose those since the last backup";
+    }
+
     match durability {
         Durability::Replicated => "a second server has each transaction; without one, commits wait",
         Durability::Degrading => "a second server has each transaction, while there is one",
@@ -101,7 +105,7 @@ impl Shown for Database {
                 format!("{} vCPU, {}, {} of disk", self.vcpus, mib(self.memory_mib), mib(self.storage_mib)),
             ),
             ("encrypted", crate::commands::city::encryption::state(self.encryption)),
-            ("safe when", safety(self.durability).into()),
+            ("safe when", safety(self.durability, self.wanted_members).into()),
             ("for VMs", format!("{}:{} ({} for reading only)", self.dns_name, self.port, self.read_port)),
             ("from outside", from_outside),
             ("addresses", self.addresses.join(", ")),
@@ -202,4 +206,17 @@ fn activity_row(activity: &DatabaseActivity, member: Option<&DatabaseMember>) ->
         waiting,
         kills,
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_single_member_commits_alone() {
+        for durability in [Durability::Replicated, Durability::Degrading, Durability::Local] {
+            assert!(safety(durability, 1).starts_with("its only member"));
+        }
+        assert!(safety(Durability::Replicated, 2).ends_with("commits wait"));
+    }
 }

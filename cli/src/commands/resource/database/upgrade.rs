@@ -1,7 +1,7 @@
 //! `scpctl db upgrade`: upgrades a database to a later major version, or reverts the upgrade.
 
 use scp_client::{
-    client::collect,
+    client::{Client, collect},
     v1::{self, Database, DatabaseUpgradeRequest, Resource},
 };
 use scp_model::operation::OperationKind;
@@ -11,6 +11,7 @@ use crate::{
     app::App,
     commands::operation,
     error::{CliError, Result},
+    question::Consent,
 };
 
 #[derive(Debug, clap::Args)]
@@ -27,8 +28,8 @@ pub struct Args {
     /// End an upgrade that has not changed the version yet
     #[arg(long, group = "step")]
     cancel: bool,
-    /// Confirm that a revert discards the writes since the upgrade
-    #[arg(long, requires = "revert")]
+    /// Do not ask at a terminal; confirm that a revert discards the writes since the upgrade
+    #[arg(long, short)]
     yes: bool,
     /// Return at once; the upgrade continues
     #[arg(long)]
@@ -57,7 +58,10 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     }
 
     let request = DatabaseUpgradeRequest { to: args.to.clone(), revert: args.revert };
-    let started = client.upgrade_database(&database.id, &request).await?;
+    let upgrade = async |client: &Client| client.upgrade_database(&database.id, &request).await;
+    app.confirm_disruption(&format!("Upgrade database {name}?"), Consent { yes: args.yes }, &upgrade).await?;
+
+    let started = upgrade(client).await?;
     if args.no_wait {
         return app.out.data(&started, operation::show);
     }

@@ -7,6 +7,7 @@ use crate::{
     app::App,
     error::{CliError, Exit, Result},
     output::fields,
+    question::Consent,
     wait,
 };
 
@@ -115,7 +116,7 @@ pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
     }
 
     let Some(DatabaseUser { password, .. }) = order.user.clone().or(order.rotate.clone()) else {
-        return change(name, order, app).await;
+        return change(name, order, Consent { yes: true }, app).await;
     };
 
     let client = app.client().await?;

@@ -17,6 +17,13 @@ pub struct Consent {
     pub yes: bool,
 }
 
+impl Consent {
+    /// Scripts are never asked.
+    pub fn is_given(self) -> bool {
+        self.yes || !terminal::is_there()
+    }
+}
+
 impl App {
     /// Asks as [`Self::confirm`] does, and then makes the change.
     pub async fn confirm_change<T>(
@@ -49,7 +56,7 @@ impl App {
         consent: Consent,
         change: impl AsyncFn(&Client) -> client::Result<T>,
     ) -> Result<()> {
-        if consent.yes || !terminal::is_there() {
+        if consent.is_given() {
             return Ok(());
         }
 

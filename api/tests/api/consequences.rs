@@ -325,7 +325,7 @@ async fn a_single_consequence_is_never_folded() {
         json!({ "method": "POST", "path": "/v1/flavors", "body": body })
     };
 
-    for (count, last) in [(101, " is created."), (102, "Further consequences of this kind: 2.")] {
+    for (count, last) in [(101, " is created."), (102, "Further objects of the kind flavor: 2.")] {
         let requests: Vec<Value> = (0..count).map(create).collect();
         let result = city.post("admin", "/v1/dry-run", json!({ "requests": requests })).await.ok();
         assert!(

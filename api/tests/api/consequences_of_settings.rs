@@ -94,7 +94,7 @@ async fn a_drain_names_the_vm_that_cannot_move() {
     city.place(&id);
 
     let lines = dry_run(&city, "admin", "POST /v1/nodes/n1/drain", Value::Null).await;
-    assert_has(&lines, "changes: Node n1 hands its services over to other servers.");
+    assert_has(&lines, "changes: Node n1 takes no new services, and no other server can take over");
     assert_has(&lines, "interrupts: VM web stops only once node n1 is off: ");
 }
 

@@ -124,3 +124,80 @@ async fn a_drain_names_the_server_whose_return_prevents_a_stop() {
     assert_has(&lines, "interrupts: Database ledger stops only once node second is off: ");
     assert!(lines.concat().contains("; bring third back first."), "{lines:#?}");
 }
+
+#[tokio::test]
+async fn fewer_members_need_a_confirmation() {
+    let (city, nodes) = three().await;
+    run_ledger(&city, &nodes).await;
+
+    let request = "PATCH /v1/databases/ledger";
+    assert_eq!(
+        dry_run(&city, "member", request, json!({ "members": 2 })).await,
+        ["alters: Members of database ledger are removed, with their copies of the data: it keeps 2 of 3."]
+    );
+
+    let lines = dry_run(&city, "member", request, json!({ "members": 1 })).await;
+    assert_has(&lines, "alters: Members of database ledger are removed");
+    assert_has(&lines, "alters: The data of database ledger is then on one server only.");
+}
+
+#[tokio::test]
+async fn fewer_replicas_need_a_confirmation() {
+    let (city, _) = three().await;
+    create(&city, "/v1/volumes", json!({ "name": "data", "size_mib": 8, "replicas": 3 })).await;
+
+    let request = "PATCH /v1/volumes/data";
+    assert_eq!(
+        dry_run(&city, "member", request, json!({ "replicas": 2 })).await,
+        ["alters: Replicas of volume data are removed: it keeps 2 of 3."]
+    );
+
+    let lines = dry_run(&city, "member", request, json!({ "replicas": 1 })).await;
+    assert_has(&lines, "alters: The data of volume data is then on one server only.");
+}
+
+#[tokio::test]
+async fn a_long_list_names_data_first_and_counts_the_rest_by_kind() {
+    let city = FakeCity::new().await;
+    let mut requests = Vec::new();
+    for number in 0..5 {
+        create(&city, "/v1/security-groups", json!({ "name": format!("group-{number}") })).await;
+        requests.push(json!({ "method": "DELETE", "path": format!("/v1/security-groups/group-{number}") }));
+    }
+    for number in 0..103 {
+        let volume = json!({ "name": format!("data-{number}"), "size_mib": 8, "replicas": 1 });
+        create(&city, "/v1/volumes", volume).await;
+        requests.push(json!({ "method": "DELETE", "path": format!("/v1/volumes/data-{number}?purge=true") }));
+    }
+
+    let result = city.post("member", "/v1/dry-run", json!({ "requests": requests })).await.ok();
+    let consequences = result["consequences"].as_array().expect("a list");
+    assert!(consequences[..100].iter().all(|entry| entry["object"]["kind"] == "volume"), "{result}");
+    assert_eq!(consequences[100]["text"], "Further volumes: 3.");
+    assert_eq!(consequences[101]["text"], "Further security groups: 5.");
+}
+
+#[tokio::test]
+async fn a_drain_promises_a_handover_only_if_another_server_is_up() {
+    let (city, nodes) = three().await;
+    let request = "POST /v1/nodes/n1/drain";
+    let lines = dry_run(&city, "admin", request, Value::Null).await;
+    assert_has(&lines, "changes: Node n1 hands its services over to other servers.");
+
+    switch_off(&city, nodes[1]);
+    switch_off(&city, nodes[2]);
+    let lines = dry_run(&city, "admin", request, Value::Null).await;
+    assert_has(&lines, "changes: Node n1 takes no new services, and no other server can take over");
+}
+
+#[tokio::test]
+async fn removing_the_third_server_ends_the_survival_of_a_loss() {
+    let (city, _) = three().await;
+    let request = "DELETE /v1/nodes/third";
+    let warning = "alters: With fewer than 3 servers, the city no longer survives the loss of a server.";
+    assert_has(&dry_run(&city, "admin", request, Value::Null).await, warning);
+
+    city.add_node("another");
+    let lines = dry_run(&city, "admin", request, Value::Null).await;
+    assert!(!lines.concat().contains(warning), "{lines:#?}");
+}

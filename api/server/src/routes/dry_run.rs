@@ -68,6 +68,11 @@ pub(crate) async fn dry_run(
 
     let Rehearsed { state, withheld, refusal } = rehearse(&call, &requests).await?;
     let mut consequences = consequences::between(&call, &call.state, &state);
+
+    // A server whose removal was withheld is still in the state.
+    let remaining = state.nodes.keys().filter(|node| !withheld.contains(&Withheld::Removal(**node))).count();
+    consequences.extend(consequences::of_fewer_servers(call.state.nodes.len(), remaining));
+
     consequences.extend(withheld.into_iter().map(|order| describe(&state, order)));
     consequences.sort_by_key(|consequence| consequence.effect);
     call.ok(&v1::DryRunResult { consequences, refusal })

@@ -12,6 +12,14 @@ scp_model::catalogue! {
     titled_iscsi_export(name) = "iSCSI export {name}";
     titled_on_node(object, node) = "{object} of {node}";
     would_do_more(count) = "further consequences of this kind: {count}";
+    would_affect_more_objects(kind, count) = "further objects of the kind {kind}: {count}";
+    would_affect_more_apps(count) = "further applications: {count}";
+    would_affect_more_backups(count) = "further objects with backups: {count}";
+    would_affect_more_databases(count) = "further databases: {count}";
+    would_affect_more_images(count) = "further images and snapshots: {count}";
+    would_affect_more_security_groups(count) = "further security groups: {count}";
+    would_affect_more_vms(count) = "further VMs: {count}";
+    would_affect_more_volumes(count) = "further volumes: {count}";
     would_delete_hidden(count) = "deleted objects that you may not see: {count}";
     would_interrupt_hidden(count) = "interrupted objects that you may not see: {count}";
     would_affect_hidden(count) = "affected objects that you may not see: {count}";
@@ -64,6 +72,8 @@ scp_model::catalogue! {
     would_erase(object) = "all workloads, data and backups of {object}, its trash and its key are destroyed";
     would_change_outside_record(name) = "the record of a copy of {name} outside the city changes";
     would_drain(object) = "{object} hands its services over to other servers";
+    would_drain_alone(object) = "{object} takes no new services, and no other server can take over its present ones";
+    would_survive_no_loss(count) = "with fewer than {count} servers, the city no longer survives the loss of a server";
     would_lose_quorum(object) = "without {object}, the city has no quorum";
     bring_servers_back_first(nodes) = "bring {nodes} back first";
     would_empty_disk(object) = "{object} no longer offers its capacity, and its replicas move to other disks";
@@ -81,6 +91,8 @@ scp_model::catalogue! {
     would_lose_tpm(object) = "{object} loses its TPM, and the keys in it";
     would_resize_at_start(object) = "{object} gets its new processors and memory at its next start";
     would_grow(object, size) = "{object} grows to {size} immediately, and can never shrink again";
+    would_remove_replicas(object, old, new) = "replicas of {object} are removed: it keeps {new} of {old}";
+    would_be_on_one_server(object) = "the data of {object} is then on one server only";
     would_lack_replicas(object, count, wanted) = "{object} gets only {count} of its {wanted} replicas, and waits for another server for the rest";
     would_replace_contents(object) = "the contents of {object} are replaced for good";
     would_replace_unused(object) = "{object} gets other contents. It has not been used, so nothing is lost";
@@ -94,6 +106,7 @@ scp_model::catalogue! {
     would_restart_members(object) = "the members of {object} restart one at a time";
     would_restart_only_member(object) = "{object} is unavailable while its only running member restarts";
     would_hold_commits(object) = "commits to {object} stop while its second member restarts, because no third one is running";
+    would_remove_members(object, old, new) = "members of {object} are removed, with their copies of the data: it keeps {new} of {old}";
     would_lack_members(object, count, wanted) = "{object} gets only {count} of its {wanted} members, and waits for another server for the rest";
     would_await_second_member(object) = "commits to {object} wait until a second server can run a member";
     would_switch_primary(object) = "{object} gets another primary, and its connections end";

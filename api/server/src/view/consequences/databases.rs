@@ -37,6 +37,17 @@ pub(super) fn report(out: &mut Report<'_>) {
             out.add(Effect::Alters, &database, texts::would_grow(&database, &mib(new.resources.disk_mib)));
         }
 
+        if new.members < old.members {
+            out.add(
+                Effect::Alters,
+                &database,
+                texts::would_remove_members(&database, &old.members, &new.members),
+            );
+            if new.members == 1 {
+                out.add(Effect::Alters, &database, texts::would_be_on_one_server(&database));
+            }
+        }
+
         if is_encrypted {
             out.add(Effect::Replaces, &database, texts::would_encrypt(&database));
         }

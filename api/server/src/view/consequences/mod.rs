@@ -32,6 +32,7 @@ use scp_api_core::call::Call;
 use scp_model::Text;
 use scp_state::State;
 
+pub(crate) use self::nodes::of_fewer_servers;
 use self::object::Object;
 use crate::{
     texts,
@@ -86,8 +87,26 @@ struct Group {
     named: BTreeSet<(&'static str, String)>,
     /// The kind and id of each object that the caller may not read.
     hidden: BTreeSet<(&'static str, String)>,
-    /// Number of sentences that `sentences` had no room for.
-    omitted: usize,
+    /// The object's id and the text of each sentence, so that none is repeated.
+    said: BTreeSet<(Option<String>, String)>,
+}
+
+/// The order of the sentences of one effect. The last ones may only be counted.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    CityOrProject,
+    HoldsData,
+    Other,
+}
+
+impl Rank {
+    fn of(object: Option<&v1::AffectedObject>) -> Self {
+        match object.map(|object| object.kind.as_str()) {
+            None | Some("project") => Self::CityOrProject,
+            Some("app" | "backup" | "database" | "image" | "vm" | "volume") => Self::HoldsData,
+            Some(_) => Self::Other,
+        }
+    }
 }
 
 impl Report<'_> {
@@ -114,23 +133,43 @@ impl Report<'_> {
 
 impl Group {
     fn push(&mut self, object: Option<v1::AffectedObject>, text: Text) {
-        let sentence = (object, text);
-        if self.sentences.contains(&sentence) {
-            return;
+        let id = object.as_ref().map(|object| object.id.clone());
+        if self.said.insert((id, text.to_string())) {
+            self.sentences.push((object, text));
+        }
+    }
+
+    /// Replaces the sentences beyond the limit with a count for each kind of object.
+    fn fold(&mut self) {
+        let cut = self.sentences.split_off(SENTENCES_MAX);
+        let shown = self.sentences.iter().filter_map(|(object, _)| object.clone());
+        let mut known: BTreeSet<(String, String)> = shown.map(|object| (object.kind, object.id)).collect();
+
+        let mut counts: BTreeMap<(Rank, String), usize> = BTreeMap::new();
+        let mut others = 0_usize;
+        for (object, _) in cut {
+            match object {
+                Some(object) if known.insert((object.kind.clone(), object.id.clone())) => {
+                    *counts.entry((Rank::of(Some(&object)), object.kind)).or_default() += 1;
+                }
+                Some(_) | None => others += 1,
+            }
         }
 
-        // Keep one sentence beyond the limit, because a line that counts one more would be no shorter.
-        if self.sentences.len() <= SENTENCES_MAX {
-            self.sentences.push(sentence);
-        } else {
-            self.omitted += 1;
+        for ((_, kind), count) in counts {
+            self.sentences.push((None, further(&kind, count)));
+        }
+        if others > 0 {
+            self.sentences.push((None, texts::would_do_more(&others)));
         }
     }
 
     fn into_consequences(mut self, effect: Effect) -> impl Iterator<Item = v1::Consequence> {
-        if self.omitted > 0 {
-            self.sentences.truncate(SENTENCES_MAX);
-            self.sentences.push((None, texts::would_do_more(&(self.omitted + 1))));
+        self.sentences.sort_by_key(|(object, _)| Rank::of(object.as_ref()));
+
+        // One sentence beyond the limit stays, because a line that counts it would be no shorter.
+        if self.sentences.len() > SENTENCES_MAX + 1 {
+            self.fold();
         }
         if !self.hidden.is_empty() {
             self.sentences.push((None, hidden(effect, self.hidden.len())));
@@ -141,6 +180,19 @@ impl Group {
             object,
             text: text.capitalised().period(),
         })
+    }
+}
+
+fn further(kind: &str, count: usize) -> Text {
+    match kind {
+        "app" => texts::would_affect_more_apps(&count),
+        "backup" => texts::would_affect_more_backups(&count),
+        "database" => texts::would_affect_more_databases(&count),
+        "image" => texts::would_affect_more_images(&count),
+        "security_group" => texts::would_affect_more_security_groups(&count),
+        "vm" => texts::would_affect_more_vms(&count),
+        "volume" => texts::would_affect_more_volumes(&count),
+        other => texts::would_affect_more_objects(&other, &count),
     }
 }
 

@@ -4,12 +4,20 @@ use std::collections::BTreeMap;
 
 use scp_api_core::authorize::Action;
 use scp_model::{
-    NodeId, Subject, Unit, health::impact::Departure, node::Node, texts as terms, unit::explain::Obstacle,
+    NodeId, Subject, Unit,
+    health::{VOTERS_MIN, impact::Departure},
+    node::Node,
+    texts as terms,
+    unit::explain::Obstacle,
 };
 use scp_state::{State, feasibility::Room};
 
 use super::{Effect, Object, Report, tables::rows};
-use crate::{texts, v1::ServiceEffect, view::impact};
+use crate::{
+    texts,
+    v1::{self, ServiceEffect},
+    view::impact,
+};
 
 pub(super) fn report(out: &mut Report<'_>) {
     let before = out.before;
@@ -19,7 +27,10 @@ pub(super) fn report(out: &mut Report<'_>) {
             (Some(_), None) => report_departure(out, *row.key, Departure::Removal),
             (Some(old), Some(new)) if new.draining && !old.draining => {
                 let node = out.object(Subject::Node(new.id));
-                out.add(Effect::Changes, &node, texts::would_drain(&node));
+                let has_successor = after.nodes_up().any(|other| other.schedulable && !other.draining);
+                let text =
+                    if has_successor { texts::would_drain(&node) } else { texts::would_drain_alone(&node) };
+                out.add(Effect::Changes, &node, text);
                 report_departure(out, new.id, Departure::Drain);
             }
             (Some(_), Some(_)) | (None, _) => {}
@@ -39,6 +50,15 @@ pub(super) fn report(out: &mut Report<'_>) {
             out.add(Effect::Interrupts, &disk, texts::would_empty_disk(&disk));
         }
     }
+}
+
+/// The consequence for a city that shrinks from `before` to `after` servers, if too few remain to lose one.
+pub(crate) fn of_fewer_servers(before: usize, after: usize) -> Option<v1::Consequence> {
+    (before >= VOTERS_MIN && after < VOTERS_MIN).then(|| v1::Consequence {
+        effect: Effect::Alters,
+        object: None,
+        text: texts::would_survive_no_loss(&VOTERS_MIN).capitalised().period(),
+    })
 }
 
 /// Reports the services that stop or pause when a server leaves, as the preview of a drain does.

@@ -29,6 +29,17 @@ pub(super) fn report(out: &mut Report<'_>) {
             out.add(Effect::Alters, &volume, texts::would_grow(&volume, &mib(new.size_mib)));
         }
 
+        if new.replicas < old.replicas {
+            out.add(
+                Effect::Alters,
+                &volume,
+                texts::would_remove_replicas(&volume, &old.replicas, &new.replicas),
+            );
+            if new.replicas == 1 {
+                out.add(Effect::Alters, &volume, texts::would_be_on_one_server(&volume));
+            }
+        }
+
         if let Some(id) = old.vm.filter(|id| new.vm != Some(*id)) {
             let vm = out.object(Subject::Vm(id));
             if out.stays(Subject::Vm(id)) {

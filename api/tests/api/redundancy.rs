@@ -8,7 +8,7 @@ use scp_model::{
     database::{Engine, Member, MemberPhase},
     encryption::keys::{ProjectKey, Wrapped},
     op::{Failing, OpSubject},
-    volume::{Contents, Defect, Replica, ReplicaStorage, VolumeStatus},
+    volume::{Contents, Defect, Replica, ReplicaFormat, ReplicaStorage, VolumeStatus},
 };
 use serde_json::{Value, json};
 
@@ -72,6 +72,47 @@ async fn a_volume_with_one_usable_replica_is_reported_at_once() {
 
     has(Replica { storage: ReplicaStorage { damaged_blocks: 1, ..storage }, ..good });
     assert_eq!(stale_with_names(&city).await.0, EXPOSED);
+}
+
+#[tokio::test]
+async fn a_replica_is_in_sync_only_once_its_node_has_created_it() {
+    let (city, [_, second, _]) = three().await;
+    let id = create(&city, "/v1/volumes", json!({ "name": "full", "size_mib": 8 })).await;
+    let since = city.cluster.snapshot().time;
+    let has = |format: Option<ReplicaFormat>| {
+        let storage = ReplicaStorage { format, ..ReplicaStorage::default() };
+        let replica = Replica {
+            epoch: Epoch(1),
+            disk: None,
+            is_in_sync: true,
+            since,
+            defect: None,
+            accepted: None,
+            storage,
+        };
+        let status = VolumeStatus { replicas: [(second, replica)].into(), ..VolumeStatus::default() };
+        let mut state = city.cluster.state.lock().expect("no panic");
+        state.storage.volumes.insert(id, status);
+        state.derived.seats.extend([(second, Unit::Replica(id))]);
+    };
+    let path = format!("/v1/volumes/{id}");
+
+    has(None);
+    let why = "the disk of this node is full";
+    let failing = Failing { subject: OpSubject::Unit(Unit::Replica(id)), tries: 4, why: why.into() };
+    answers(&city, second, |standing| standing.failing = vec![failing]);
+    city.cluster.advance_ms(5000);
+
+    let listed = city.get("member", "/v1/volumes").await.ok();
+    assert_eq!(listed["items"][0]["replicas"][0]["in_sync"], false);
+    let shown = city.get("member", &path).await.ok();
+    assert_eq!(shown["replicas"][0]["in_sync"], false);
+    assert_eq!(shown["replicas"][0]["disk_fault"], why);
+
+    has(Some(ReplicaFormat::Plain));
+    let shown = city.get("member", &path).await.ok();
+    assert_eq!(shown["replicas"][0]["in_sync"], true);
+    assert_eq!(shown["replicas"][0]["disk_fault"], Value::Null);
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use scp_model::{
     operation::OperationKind,
     unit::sandbox::Placement,
     vm::snapshot::SnapshotConsistency,
-    volume::{Contents, Replica, snapshot::SnapshotOwner},
+    volume::{Contents, Replica, ReplicaFormat, ReplicaStorage, snapshot::SnapshotOwner},
 };
 use scp_state::State;
 use serde_json::{Value, json};
@@ -154,7 +154,8 @@ pub fn with_working_services(state: &mut State, node: NodeId) {
 
     for (id, mut status) in state.storage.volumes.clone() {
         if state.is_share_in_use(id) {
-            let (epoch, since, storage) = (Epoch(1), state.time, Default::default());
+            let (epoch, since) = (Epoch(1), state.time);
+            let storage = ReplicaStorage { format: Some(ReplicaFormat::Plain), ..ReplicaStorage::default() };
             let replica =
                 Replica { epoch, since, storage, is_in_sync: true, disk: None, defect: None, accepted: None };
             status.replicas.insert(node, replica);

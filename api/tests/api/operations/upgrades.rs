@@ -5,7 +5,10 @@ use std::{sync::atomic::Ordering, time::Duration};
 use axum::http::Method;
 use scp_backend::upgrade::{Phase, Status};
 use scp_model::{
-    Actor, Command, Level, NodeId, ResourceId, command::AssignReplica, node::Compute, volume::Contents,
+    Actor, Command, Level, NodeId, ResourceId,
+    command::AssignReplica,
+    node::Compute,
+    volume::{Contents, ReplicaFormat},
 };
 use scp_state::level::ROLLBACK_MS_MAX;
 use serde_json::{Value, json};
@@ -70,6 +73,11 @@ async fn create_volume(city: &FakeCity) -> ResourceId {
             .expect("the node has the capacity");
     }
 
+    let mut state = city.cluster.snapshot();
+    for replica in state.storage.volumes.get_mut(&volume).expect("it was created").replicas.values_mut() {
+        replica.storage.format = Some(ReplicaFormat::Plain);
+    }
+    city.cluster.reset(state);
     volume
 }
 

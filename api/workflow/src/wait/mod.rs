@@ -22,7 +22,7 @@ pub const SLOW_WORK_S: u64 = 3600;
 pub const LOOK: Duration = Duration::from_secs(1);
 
 /// Waits until a volume has its desired number of in-sync replicas, or as many as the servers can hold. A
-/// share must also respond to a probe.
+/// share must also respond to a probe. Fails if a node keeps failing to create a replica that is needed.
 pub async fn volume(host: &dyn Host, client: &Client, id: &str) -> Result<v1::Resource<v1::Volume>> {
     let volume = until(host, "the volume", &format!("scpctl volume explain {id}"), || async {
         let verdicts = client.explain_copies::<v1::Volume>(id, None).await?.nodes;
@@ -33,12 +33,25 @@ pub async fn volume(host: &dyn Host, client: &Client, id: &str) -> Result<v1::Re
         let current = volume.spec.replicas.iter().filter(|replica| replica.in_sync && replica.up).count();
         let wanted = usize::from(volume.spec.wanted_replicas);
         let possible = verdicts.iter().filter(|verdict| verdict.feasible).count().clamp(1, wanted);
-        Ok(if current >= possible { Ok(volume) } else { Err(format!("on {current} of {wanted} nodes")) })
+        if current >= possible {
+            return Ok(Ok(Ok(volume)));
+        }
+
+        Ok(match creation_failure(&volume.spec) {
+            Some(why) => Ok(Err(Error::failed(why).remedy(format!("scpctl volume show {id}")))),
+            None => Err(format!("on {current} of {wanted} nodes")),
+        })
     })
-    .await?;
+    .await??;
 
     works(host, client, &volume).await?;
     Ok(volume)
+}
+
+/// Returns why a node keeps failing to create its replica.
+fn creation_failure(volume: &v1::Volume) -> Option<String> {
+    let mut missing = volume.replicas.iter().filter(|replica| replica.up && replica.format.is_none());
+    missing.find_map(|replica| Some(format!("{}: {}", replica.node.name, replica.disk_fault.as_ref()?)))
 }
 
 /// Waits until a database accepts writes, has applied its entire spec, and serves its clients.

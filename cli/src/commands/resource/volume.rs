@@ -181,6 +181,11 @@ pub enum Command {
 }
 
 fn copy(replica: &VolumeReplica) -> String {
+    if replica.up && !replica.in_sync && replica.format.is_none() {
+        let why = replica.disk_fault.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        return format!("{} (not created yet{why})", replica.node.name);
+    }
+
     if let Some(disk) = &replica.disk
         && let Some(why) = &replica.disk_fault
     {

@@ -9,15 +9,16 @@ use scp_api_core::{
     view::node_reference,
 };
 use scp_backend::{
-    ClusterError,
+    ClusterError, Contact,
     requests::{CompareReplicas, SLOW, ZeroDamagedBlocks},
 };
 use scp_model::{
-    Command, ImageId, Kind, ResourceId, Subject,
+    Command, ImageId, Kind, Level, ResourceId, Subject, Unit,
     command::{AcceptReplica, Access},
     image::Image,
+    op::OpSubject,
     resource::{Resource, Spec},
-    volume::{Defect, Flattening, IoLimits, REPLICAS, ReplicaFormat, Share, Volume},
+    volume::{Contents, Defect, Flattening, IoLimits, REPLICAS, ReplicaFormat, Share, Volume},
 };
 use scp_operations::{
     admission::{may_mount_foreign, resource::Look},
@@ -34,6 +35,34 @@ use crate::{
     view::{self, encryption, last_app},
 };
 
+/// A node is asked why it has not created a replica only after this time, because asking waits for silent nodes.
+const CREATION_MS: u64 = 3000;
+
+/// Adds the error of each node that keeps failing to create its replica.
+async fn add_creation_failures(call: &Call, id: ResourceId, view: &mut v1::Volume) {
+    let Some(status) = call.state.storage.volumes.get(&id) else { return };
+    let now = call.cluster().now();
+    let has_overdue = status
+        .replicas
+        .values()
+        .any(|replica| replica.storage.format.is_none() && replica.since.0 + CREATION_MS <= now.0);
+    if !has_overdue {
+        return;
+    }
+
+    let contacts = call.cluster().contacts().await;
+    let subject = OpSubject::Unit(Unit::Replica(id));
+    for (node, shown) in status.replicas.keys().zip(&mut view.replicas) {
+        if shown.up
+            && shown.format.is_none()
+            && let Some(Contact::Answers(Some(standing))) = contacts.get(node)
+            && let Some(failing) = standing.failing.iter().find(|failing| failing.subject == subject)
+        {
+            shown.disk_fault = Some(failing.why.clone());
+        }
+    }
+}
+
 impl Served for Volume {
     type View = v1::Volume;
     type Create = v1::VolumeCreate;
@@ -44,9 +73,13 @@ impl Served for Volume {
         let replicas = status.into_iter().flat_map(|status| &status.replicas).map(|(node, replica)| {
             let disk =
                 replica.disk.and_then(|disk| state.storage.disks.get(&(*node, disk))).map(|disk| &disk.seen);
+            // A new volume's replicas are in sync from their placement, before their files exist.
+            // Nodes report their files from level 3 on.
+            let is_new = status.is_some_and(|status| status.contents == Contents::Untouched);
+            let has_file = !is_new || replica.storage.format.is_some() || state.level < Level::THIRD;
             v1::VolumeReplica {
                 node: node_reference(state, *node),
-                in_sync: status.is_some_and(|status| status.is_current(*node)),
+                in_sync: has_file && status.is_some_and(|status| status.is_current(*node)),
                 up: state.is_there(*node, replica),
                 disk: disk.map(|disk| disk.name.clone()),
                 disk_fault: disk.and_then(|disk| disk.fault.clone()),
@@ -91,6 +124,8 @@ impl Served for Volume {
     }
 
     async fn complete(call: &Call, resource: &Resource, view: &mut Self::View) {
+        add_creation_failures(call, resource.id, view).await;
+
         let Some(share) = &mut view.share else { return };
         let vms = share_clients::mounting_vms(call, resource).await.unwrap_or_default();
         share.vms = vms.iter().map(|vm| vm_reference(&call.state, vm.id)).collect();

@@ -19,7 +19,7 @@ pub struct Consent {
 
 impl Consent {
     /// Scripts are never asked.
-    pub fn is_given(self) -> bool {
+    fn is_given(self) -> bool {
         self.yes || !terminal::is_there()
     }
 }
@@ -49,7 +49,7 @@ impl App {
         terminal::confirm(question, yes)
     }
 
-    /// Asks as [`Self::confirm`] does, but only at a terminal, and only if the change interrupts or deletes something.
+    /// Asks as [`Self::confirm`] does, but only at a terminal, and only if the change interrupts, deletes or alters something for good.
     pub async fn confirm_disruption<T>(
         &self,
         question: &str,
@@ -112,8 +112,8 @@ impl App {
 }
 
 fn is_disruptive(effect: ConsequenceEffect) -> bool {
-    use ConsequenceEffect::{Deletes, Interrupts, Replaces, Trashes};
-    matches!(effect, Deletes | Replaces | Trashes | Interrupts)
+    use ConsequenceEffect::{Alters, Deletes, Interrupts, Replaces, Trashes};
+    matches!(effect, Deletes | Replaces | Trashes | Interrupts | Alters)
 }
 
 /// Release 0.4 lacks the route.

@@ -64,7 +64,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     app.out
         .talk(format!("The city can be changed again. Its log from before is kept in {}.", recovered.kept));
 
-    let client = app.client().await?;
+    let client = app.slow_client().await?;
     for node in lost {
         match client.remove_node(&node.node, true).await {
             Ok(_) => app.out.talk(format!("{} is no longer a member.", node.node_name)),

@@ -255,15 +255,7 @@ async fn change(name: &str, change: DatabaseChange, consent: Consent, app: &App)
     let send =
         async |client: &Client| client.change_resource::<Database>(name, project.as_deref(), &change).await;
     let question = format!("Change database {name}?");
-    // The dry run reports fewer members as a mere change, although their data is deleted.
-    if let Some(members) = change.members
-        && !consent.is_given()
-        && members < find(name, app).await?.spec.wanted_members
-    {
-        app.confirm(&question, consent.yes, &send).await?;
-    } else {
-        app.confirm_disruption(&question, consent, &send).await?;
-    }
+    app.confirm_disruption(&question, consent, &send).await?;
 
     let changed = send(client).await?;
     let restarts = change.restart.is_some() || change.memory_mib.is_some() || change.vcpus.is_some();

@@ -260,16 +260,6 @@ async fn confirm(app: &App, volume: &str, change: &VolumeChange, consent: Consen
     let send =
         async |client: &Client| client.change_resource::<Volume>(volume, project.as_deref(), change).await;
     let question = format!("Change volume {volume}?");
-
-    // The dry run reports fewer replicas as a mere change, although their data is deleted.
-    if let Some(replicas) = change.replicas
-        && !consent.is_given()
-    {
-        let found = app.client().await?.get_resource::<Volume>(volume, project.as_deref()).await?;
-        if replicas < found.spec.wanted_replicas {
-            return app.confirm(&question, consent.yes, send).await;
-        }
-    }
     app.confirm_disruption(&question, consent, send).await
 }
 

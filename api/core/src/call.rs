@@ -455,7 +455,9 @@ impl Call {
             Ok(()) => {}
             Err(Rejection::ApprovalNeeded { need }) => return Err(self.unapproved(*need).await),
             Err(rejection) => {
-                if let Some(proposal) = &for_codes {
+                // A runner that has lost its operation reports nothing, and its state is out of date.
+                let is_fenced = matches!(rejection, Rejection::StaleEpoch { .. });
+                if !is_fenced && let Some(proposal) = &for_codes {
                     self.report_codes_of_rejection(proposal);
                 }
                 return Err(self.refused(name.as_ref(), project, rejection));

@@ -2,7 +2,7 @@
 import { rmSync } from "node:fs";
 import { develop } from "../dev.mjs";
 import { log, settings, shell } from "./city.mjs";
-import { checkEditForms } from "./edits.mjs";
+import { crawl } from "./crawl.mjs";
 import * as journey from "./journey.mjs";
 import { importVm } from "./ova.mjs";
 import { asNeighbour } from "./roles.mjs";
@@ -55,7 +55,7 @@ async function checkCommands() {
 async function run(browser) {
   const admin = await Visitor.open(browser, "administrator");
   const awaitBoot = await work(browser, admin);
-  await admin.step("every page and every edit form as an administrator", () => checkEditForms(admin));
+  await admin.step("every page as an administrator", crawl);
   await admin.step("saw the VM boot after Ctrl+Alt+Del", awaitBoot);
   const meanwhile = async () => {
     await checkCommands();

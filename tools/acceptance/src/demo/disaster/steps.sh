@@ -298,11 +298,12 @@ compare_permits() {
     local app rows torn all_torn=0 PERMITS_ROUTER
     PERMITS_ROUTER=$(cat site.address)
     for app in permits-mysql permits-postgres; do
-        permits $app >counts
+        # The city has issued these certificates 40 days ahead of the clock of curl.
+        permits $app --insecure >counts
         read -r _ rows _ torn <counts
         ((rows > 0))
         all_torn=$((all_torn + torn))
-        permits $app -d add=1 | grep 'saved by release 2'
+        permits $app --insecure -d add=1 | grep 'saved by release 2'
     done
     figure disaster_torn_records $all_torn
 }

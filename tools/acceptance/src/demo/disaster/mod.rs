@@ -36,8 +36,8 @@ const GOALS: Goals = &[
     ("disaster_torn_records", ZERO),
     ("disaster_changed_settings", ZERO),
     ("disaster_plaintext_hits", ZERO),
-    // A positive control for the plaintext search: application packages are not encrypted on the servers, so
-    // the marker text in one must be found.
+    // A positive control for the plaintext search: the state has host names in the clear, so
+    // the site's must be found on the servers.
     ("disaster_control_hits", Goal::AtLeast(1)),
     ("large_volume_equal", Goal::True),
     // Services whose last backup from before the disaster has disappeared after the rebuilt city's first backup.

@@ -330,8 +330,8 @@ back_up_again() {
 }
 
 search_disks() {
-    mark package >control
-    mark upload >>secrets
+    echo "$HOST" >control
+    { mark package && mark upload; } >>secrets
     figure disaster_control_hits "$(search control n{4,5,6}/system.img | wc -l)"
     { cat hits.before; search secrets n4 n5 n6 n7; search control n7; } >hits
     sed 's/^/plain text in /' hits >&2

@@ -1,6 +1,6 @@
 //! Problems that a server finds in itself and gossips.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
@@ -47,4 +47,9 @@ pub enum ServerProblem {
     },
     /// VMs run under software emulation because KVM does not work, and not because emulation was configured.
     Emulation,
+    /// A rebuilt city leaves floating IPs to another machine. `first` is the lowest of them.
+    AddressesDeferred {
+        first: Ipv4Addr,
+        count: usize,
+    },
 }

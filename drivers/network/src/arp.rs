@@ -29,6 +29,8 @@ const BROADCAST: Mac = [0xff; 6];
 pub(crate) const UNKNOWN: Mac = [0; 6];
 /// The target's MAC in a probe for an address's former holder. Kernels ignore that field, and its ARP filter reads it.
 pub(crate) const PROBE_TARGET: Mac = [0x02, 0x53, 0x43, 0, 0, 2];
+/// The target's MAC in a request for an address that is assigned to the sender. A rebuilt city gives that address up.
+const RECLAIM_TARGET: Mac = [0x02, 0x53, 0x43, 0, 0, 3];
 const ETHER_TYPE: [u8; 2] = [8, 6];
 /// The start of every packet: Ethernet, IPv4, and the lengths of their addresses.
 const FIXED: [u8; 6] = [0, 1, 8, 0, 6, 4];
@@ -53,6 +55,8 @@ pub(crate) struct Said {
     /// The packet's recipient. A previous holder of an address replies to our announcement, and the recipient
     /// distinguishes that reply from a new claim.
     pub(crate) to: Mac,
+    /// The address that the sender will claim as soon as no other machine answers for it.
+    pub(crate) reclaims: Option<Ipv4Addr>,
 }
 
 /// An interface as the sender of ARP packets.
@@ -98,6 +102,7 @@ pub(crate) fn parse(packet: &[u8]) -> Option<Said> {
         address: sender_address,
         is_announcement: sender_address == target_address,
         to: target_mac,
+        reclaims: (target_mac == RECLAIM_TARGET).then_some(target_address),
     })
 }
 
@@ -174,7 +179,24 @@ pub(crate) fn announce_host(index: u32, mac: Mac, address: Ipv4Addr) -> io::Resu
 
 /// Returns the addresses that another machine answers for, each with that machine's MAC.
 pub(crate) fn ask(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeMap<Ipv4Addr, Mac>> {
-    request(speaker, addresses, UNKNOWN, ANSWER_WITHIN, |said| said.mac != speaker.mac)
+    ask_among(speaker, addresses, |mac| mac != speaker.mac)
+}
+
+/// Like [`ask`], but only the machines whose MAC `counts` are heard.
+pub(crate) fn ask_among(
+    speaker: Speaker,
+    addresses: &BTreeSet<Ipv4Addr>,
+    counts: impl Fn(Mac) -> bool,
+) -> io::Result<BTreeMap<Ipv4Addr, Mac>> {
+    request(speaker, addresses, UNKNOWN, ANSWER_WITHIN, |said| counts(said.mac))
+}
+
+/// Like [`ask`], for addresses that the speaker wants back.
+pub(crate) fn reclaim(
+    speaker: Speaker,
+    addresses: &BTreeSet<Ipv4Addr>,
+) -> io::Result<BTreeMap<Ipv4Addr, Mac>> {
+    request(speaker, addresses, RECLAIM_TARGET, ANSWER_WITHIN, |said| said.mac != speaker.mac)
 }
 
 /// Returns the addresses for which another machine replies in time, each with that machine's MAC.
@@ -259,9 +281,15 @@ mod tests {
     fn an_announcement_names_its_sender_as_what_it_asks_for() {
         let (mac, address) = ([2, 0, 0, 0, 0, 5], Ipv4Addr::new(10, 77, 0, 200));
         let announced = packet(Operation::Request, mac, address, [0; 6], address);
-        assert_eq!(parse(&announced), Some(Said { mac, address, is_announcement: true, to: [0; 6] }));
+        assert_eq!(
+            parse(&announced),
+            Some(Said { mac, address, is_announcement: true, to: [0; 6], reclaims: None })
+        );
         let asked = packet(Operation::Request, mac, address, [0; 6], Ipv4Addr::new(10, 77, 0, 1));
-        assert_eq!(parse(&asked), Some(Said { mac, address, is_announcement: false, to: [0; 6] }));
+        assert_eq!(
+            parse(&asked),
+            Some(Said { mac, address, is_announcement: false, to: [0; 6], reclaims: None })
+        );
         assert_eq!(parse(&asked[..27]), None);
         assert_eq!(parse(&[0; 28]), None);
     }

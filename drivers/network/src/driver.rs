@@ -43,6 +43,8 @@ const READ_EVERY: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub(crate) struct Shared {
     pub(crate) held: Held,
+    /// The floating IPs that a rebuilt city leaves to another machine.
+    pub(crate) deferred: Arc<Mutex<BTreeSet<Ipv4Addr>>>,
     pub(crate) known: Arc<Mutex<Known>>,
     pub(crate) visits: mpsc::Sender<Visit>,
 }
@@ -243,6 +245,7 @@ impl Driver {
         let routers: BTreeSet<_> = self.routers.keys().copied().collect();
         let served = self.served(order);
         record(None, self.node.connect(&served, &routers));
+        *lock(&self.shared.deferred) = self.node.deferred();
         record(None, self.lans.connect(order, self.config.own_address));
         record(None, self.lans.claim().map(|()| vec![]));
 
@@ -401,6 +404,11 @@ impl Driver {
     /// Gives up a floating IP that another machine announced at the instant `heard`.
     pub(crate) fn lose(&mut self, address: Ipv4Addr, heard: Instant) -> Result<(), NetworkError> {
         self.node.lose(address, heard)
+    }
+
+    /// Handles another machine's request, at the instant `heard`, to have a floating IP back.
+    pub(crate) fn give_back(&mut self, address: Ipv4Addr, heard: Instant) -> Result<(), NetworkError> {
+        self.node.give_back(address, heard)
     }
 
     /// The router that the port is behind.

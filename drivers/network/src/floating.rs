@@ -14,6 +14,8 @@
 //! - The node claims a yielded address only when no machine answers for it. The same holds after a power cut for each address
 //!   whose desired state is unchanged.
 //!
+//! A rebuilt city whose original may still run probes every address instead (see `node::deference`).
+//!
 //! The desired and the yielded addresses are therefore stored on disk.
 //!
 //! # Caveats
@@ -155,6 +157,11 @@ impl Claims {
         if let Some(claim) = self.0.get_mut(&address) {
             claim.is_lost = true;
         }
+    }
+
+    /// Forgets the addresses that another machine has, so that they are claimed like new ones.
+    pub(crate) fn forget_lost(&mut self) {
+        self.0.retain(|_, claim| !claim.is_lost);
     }
 
     /// Returns all assigned addresses, including those lost to another machine.

@@ -47,7 +47,8 @@ impl Networks {
     /// Adopts what an earlier process of the same server left running. Touches nothing.
     pub async fn open(config: Config) -> Result<Self, NetworkError> {
         let (sender, visits) = mpsc::channel(VISITS_MAX);
-        let shared = Shared { held: Held::default(), known: Arc::default(), visits: sender };
+        let shared =
+            Shared { held: Held::default(), deferred: Arc::default(), known: Arc::default(), visits: sender };
         let probes = Arc::new(Mutex::new(Probes::new(config.own_address)));
 
         let (driver, arp) = blocking({
@@ -93,6 +94,11 @@ impl Networks {
     /// Whether this node answers ARP for a floating IP.
     pub fn holds(&self, address: Ipv4Addr) -> bool {
         lock(&self.shared.held).contains_key(&address)
+    }
+
+    /// The floating IPs that this node leaves to another machine because of [`NodeNetwork::defers_addresses`].
+    pub fn deferred(&self) -> BTreeSet<Ipv4Addr> {
+        lock(&self.shared.deferred).clone()
     }
 
     /// Ensures that the port's tap is in the server's own namespace, where a hypervisor can open it, and
@@ -196,7 +202,7 @@ impl Networks {
     }
 }
 
-/// Stops answering ARP for floating IPs that another machine announces.
+/// Stops answering ARP for floating IPs that another machine announces, or wants back from a rebuilt city.
 async fn yield_announced_ips(arp: UdpSocket, held: Held, driver: Weak<Mutex<Driver>>) {
     let mut packet = [0; 64];
     loop {
@@ -210,8 +216,10 @@ async fn yield_announced_ips(arp: UdpSocket, held: Held, driver: Weak<Mutex<Driv
             }
         };
 
-        let Some(message) = message.filter(|message| message.is_announcement) else { continue };
-        let own = lock(&held).get(&message.address).map(|(_, mac)| *mac);
+        let Some(message) = message else { continue };
+        let announced = message.is_announcement.then_some(message.address);
+        let Some(address) = announced.or(message.reclaims) else { continue };
+        let own = lock(&held).get(&address).map(|(_, mac)| *mac);
         if own.is_none_or(|own| own == message.mac || own == message.to) {
             continue;
         }
@@ -219,8 +227,9 @@ async fn yield_announced_ips(arp: UdpSocket, held: Held, driver: Weak<Mutex<Driv
         let received_at = Instant::now();
         let Some(driver) = driver.upgrade() else { return };
         let mut driver = driver.lock_owned().await;
-        if let Err(error) = blocking(move || driver.lose(message.address, received_at)).await {
-            tracing::warn!(address = %message.address, %error, "another machine has this floating address, and so does this node");
+        let give_up = if message.is_announcement { Driver::lose } else { Driver::give_back };
+        if let Err(error) = blocking(move || give_up(&mut driver, address, received_at)).await {
+            tracing::warn!(%address, %error, "another machine has this floating address, and so does this node");
         }
     }
 }

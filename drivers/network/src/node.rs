@@ -1,5 +1,6 @@
 //! The node's own namespace: firewall rules between guests and servers, transit link ends, and floating IPs.
 
+mod deference;
 mod moves;
 
 use std::{
@@ -17,6 +18,7 @@ use scp_model::network::{
 };
 use tokio::time::Instant;
 
+use self::deference::Deference;
 use crate::{
     Config, NetworkError,
     arp::{self, Speaker},
@@ -52,6 +54,7 @@ pub(crate) struct NodeSide {
     links: Option<Links>,
     ways: Option<Ways>,
     claims: Claims,
+    deference: Option<Deference>,
     uplinks: Vec<Uplink>,
     routers: BTreeSet<NetNumber>,
     found: Found,
@@ -83,6 +86,7 @@ impl NodeSide {
             links: None,
             ways: None,
             claims,
+            deference: None,
             uplinks: vec![],
             routers: BTreeSet::new(),
             found: Found::default(),
@@ -232,23 +236,39 @@ impl NodeSide {
         let ours: BTreeSet<_> =
             known.into_iter().chain(ordered.keys().copied()).chain(self.handover.kept()).collect();
         let seen = seen::ways(&ours)?;
-        let held = addresses(&seen);
-        let doubtful = self.claims.doubtful(&ordered, &held, self.ways.is_none());
-
-        let speakers = self.speakers(&doubtful, |address| Some(&ordered.get(&address)?.device))?;
-        let mut lost = BTreeSet::new();
-        for (speaker, addresses) in speakers {
-            let replies = arp::ask(speaker, &addresses).map_err(|error| NetworkError::arp(&error))?;
-            lost.extend(replies.into_keys());
-        }
 
         let before = self.claims.clone();
+        self.follow_deference(order);
+        let lost = if order.defers_addresses {
+            let answered = self.answered_in(&seen);
+            self.used_elsewhere(order, &ordered, &answered)?
+        } else {
+            self.still_lost(&ordered, &addresses(&seen))?
+        };
+
         self.claims.renew(&ordered, &lost);
         if self.claims != before {
             self.remember()?;
         }
 
         self.answer(&seen)
+    }
+
+    /// Probes the doubtful addresses, and returns those that another machine answers for.
+    fn still_lost(
+        &self,
+        ordered: &BTreeMap<Ipv4Addr, Ordered>,
+        held: &BTreeSet<Ipv4Addr>,
+    ) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
+        let doubtful = self.claims.doubtful(ordered, held, self.ways.is_none());
+        let speakers = self.speakers(&doubtful, |address| Some(&ordered.get(&address)?.device))?;
+
+        let mut lost = BTreeSet::new();
+        for (speaker, addresses) in speakers {
+            let replies = arp::reclaim(speaker, &addresses).map_err(|error| NetworkError::arp(&error))?;
+            lost.extend(replies.into_keys());
+        }
+        Ok(lost)
     }
 
     /// Gives up an address that another machine announced, unless this node claimed it after `heard`.

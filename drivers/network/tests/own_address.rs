@@ -13,7 +13,7 @@ use lab::{
     tenants::{Network, PLATFORM_PORTS, Port, Tenants, ipv4, uplink},
     until,
 };
-use scp_model::network::node::{Floating, LeadsTo, OwnFloating, Uplink};
+use scp_model::network::node::{Floating, LeadsTo, NodeNetwork, OwnFloating, Uplink};
 
 const ADDRESS: &str = "10.77.0.210";
 const OFFICE: &str = "10.77.0.99";
@@ -225,6 +225,66 @@ fn another_node_takes_it_over_at_once_and_the_old_holder_does_not_take_it_back()
     lab.apply_to(0, &on_second);
     lab.apply_to(0, &on_first);
     assert!(holds(&lab, 0));
+}
+
+/// Applies the desired state of a city whose only server is `node`.
+fn apply_alone(lab: &Lab, node: usize, tenants: &Tenants, change: impl FnOnce(&mut NodeNetwork)) {
+    let servers: Vec<_> = lab.nodes.iter().map(|server| server.address).collect();
+    let mut order = held_by(node, tenants).order(node, &servers);
+    order.members.clear();
+    change(&mut order);
+
+    let done = lab.nodes[node].run(|networks| async move { networks.apply(&order).await });
+    done.expect("the order can be carried out");
+}
+
+#[test]
+fn a_rebuilt_city_has_the_address_only_while_its_original_does_not_answer() {
+    let (mut lab, tenants, office) = town(2);
+    let original = |lab: &Lab| apply_alone(lab, 0, &tenants, |_| {});
+    let trial = |lab: &Lab| apply_alone(lab, 1, &tenants, |order| order.defers_addresses = true);
+    let deferred = |lab: &Lab| lab.nodes[1].run(|networks| async move { networks.deferred() });
+
+    original(&lab);
+    trial(&lab);
+    assert!(holds(&lab, 0) && !holds(&lab, 1));
+    assert_eq!(deferred(&lab), [ipv4(ADDRESS)].into());
+    assert_eq!(office.asks(ADDRESS, 443).as_deref(), Some("n0"));
+
+    lab.lose_power(0);
+    trial(&lab);
+    assert_eq!(office.asks(ADDRESS, 443).as_deref(), Some("n1"), "nobody else answers for it");
+    assert!(deferred(&lab).is_empty());
+
+    // After a power cut the original only asks. The trial must not reclaim the address before it asks again.
+    original(&lab);
+    until("the trial gives way", || !holds(&lab, 1));
+    trial(&lab);
+    assert!(!holds(&lab, 1));
+    original(&lab);
+    assert!(holds(&lab, 0));
+    assert_eq!(office.asks(ADDRESS, 443).as_deref(), Some("n0"));
+
+    // A city that has declared its original lost claims the address like any new one.
+    apply_alone(&lab, 1, &tenants, |_| {});
+    assert!(holds(&lab, 1) && deferred(&lab).is_empty());
+}
+
+#[test]
+fn a_rebuilt_city_moves_the_address_between_its_own_servers() {
+    let (lab, tenants, _office) = town(2);
+    let peer = lab.nodes[0].address;
+    apply_alone(&lab, 0, &tenants, |order| order.defers_addresses = true);
+    assert!(holds(&lab, 0));
+
+    // The ping stands in for the mesh, from which a server knows its peers' MACs.
+    assert!(lab.server(1).pings(&peer.to_string()));
+    apply_alone(&lab, 1, &tenants, |order| {
+        order.defers_addresses = true;
+        order.members.insert(peer);
+    });
+    assert!(holds(&lab, 1));
+    until("the old holder gives way", || !holds(&lab, 0));
 }
 
 #[test]

@@ -63,6 +63,8 @@ scp_model::catalogue! {
     test_repeated_daily_see_backups() = "The test is repeated daily. See the backups";
     restore_what_lost() = "Restore what is lost";
     if_original_is_lost() = "If this is a trial, switch it off. If the original is lost for good";
+    public_addresses_left_to_other(name, first, count) = "this city was rebuilt, and {name} does not use public addresses that another machine answers for: {count}, such as {first}";
+    rehearsal_needs_own_network() = "To reach the rehearsal at these addresses, connect it to a network of its own";
     switch_off_one_city_then() = "Switch off for good the city that is not the real one. Then, in the real one";
     to_go_on_without() = "To go on without it";
     restore_all_lost_with_settings() = "Restore all that is lost, with its settings";

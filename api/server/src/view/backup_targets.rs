@@ -34,7 +34,7 @@ use crate::{health::duration_ms, texts, v1};
 const FIRST_REACH_MS: u64 = 10 * MINUTE_MS;
 /// How long to warn that backups have vanished from a target. It is long enough for the warning to be seen after a weekend.
 const VANISHED_SHOWN_MS: u64 = 4 * DAY_MS;
-const TAKE_OVER: &str = "scpctl backup target take-over";
+pub(super) const TAKE_OVER: &str = "scpctl backup target take-over";
 
 pub(crate) fn title(state: &State, subject: Subject, names: Names) -> String {
     match (subject, state.saved_object(subject)) {

@@ -17,6 +17,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
+    backup_targets::TAKE_OVER,
     status::Seen,
     warnings::{WARNINGS_EACH, Warnings, named},
 };
@@ -141,6 +142,15 @@ fn warn_of_server(state: &State, node: &Node, problem: &ServerProblem, out: &mut
             let message = texts::full_size_packets_tenant_networks(&peer, &name);
             let remedy = texts::set_mtu_at_least_1500().colon(&"ip link");
             out.add("tunnel_blocked", message, remedy).about(name).critical();
+        }
+        ServerProblem::AddressesDeferred { first, count } => {
+            let message = texts::public_addresses_left_to_other(&name, &first, &count);
+            let remedy = if state.backups.lineage.is_rehearsal {
+                texts::rehearsal_needs_own_network()
+            } else {
+                texts::if_original_is_lost().colon(&TAKE_OVER)
+            };
+            out.add("address_in_use", message, remedy).about(name);
         }
         // `warn_city_wide` warns of these once for all servers.
         ServerProblem::FrequentElections { .. } | ServerProblem::Emulation => {}

@@ -71,6 +71,8 @@ pub struct NodeNetwork {
     /// The floating IP of the HTTP router, set only on the node that holds it. Every node also lists it in
     /// `floating`.
     pub own: Option<OwnFloating>,
+    /// The city's original may still run, so the node leaves each floating IP to any other machine that answers for it.
+    pub defers_addresses: bool,
     pub encryption: TunnelEncryption,
     /// The WireGuard keys of the `members` that have one.
     pub keys: BTreeMap<IpAddr, WireGuardKey>,

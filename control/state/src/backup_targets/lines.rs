@@ -38,6 +38,11 @@ impl State {
         self.backups.targets.keys().any(|target| self.awaits_takeover(target))
     }
 
+    /// Whether the city is a rehearsal, or was rebuilt and has not declared its original lost. Removing a target declares nothing.
+    pub fn original_may_run(&self) -> bool {
+        self.backups.lineage.is_rehearsal || !self.backups.lineage.borrowed_targets.is_empty()
+    }
+
     /// Whether a location may be in use by the city from which this one was rebuilt.
     pub fn borrows_location(&self, location: &TargetLocation) -> bool {
         let mut targets = self.backups.targets.iter();

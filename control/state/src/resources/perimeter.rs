@@ -88,6 +88,7 @@ impl State {
                 .collect(),
             uplinks: self.each::<ExternalNetwork>().map(|(_, spec)| uplink(spec)).collect(),
             floating: self.derived.resources.floating.keys().map(|(_, address)| *address).collect(),
+            defers_addresses: self.original_may_run(),
             server_addresses: listeners().map(|listener| listener.ip()).chain(interfaces).collect(),
             // These ports also cover the replication gateway, whose TCP port has the same number as the mesh's UDP port.
             platform_ports: listeners().map(|listener| listener.port()).collect(),

@@ -300,4 +300,8 @@ fn the_bridged_vm_of_a_rehearsal_yields_the_lan_to_its_original() {
     rehearsal.expect_rehearsal();
     assert_eq!(claim(&rehearsal), 0);
     assert!(claim(&world.state) > 0);
+
+    let node = *world.state.nodes.keys().next().expect("a server");
+    assert!(rehearsal.surroundings_of(node).defers_addresses);
+    assert!(!world.state.surroundings_of(node).defers_addresses);
 }

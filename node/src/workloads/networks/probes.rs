@@ -114,13 +114,14 @@ impl TenantNetworks {
         if fault.is_some() {
             return Err(texts::uplink_server_down());
         }
-        if !self.driver.holds(address) {
+        // A deferred address has its own warning, and must not fail the restore of a trial.
+        if !self.driver.holds(address) && !self.driver.deferred().contains(&address) {
             return Err(texts::server_has_not_configured_or());
         }
         Ok(())
     }
 
-    /// The paths that the last probes found blocked.
+    /// The paths that the last probes found blocked, and the addresses that are left to another machine.
     pub fn problems(&self) -> Vec<ServerProblem> {
         let problem = |blocked| match blocked {
             Blocked::Forwarding { chain } => ServerProblem::ForwardingBlocked { chain },
@@ -128,6 +129,10 @@ impl TenantNetworks {
             Blocked::Tunnel { from, is_size_limited: true, .. } => ServerProblem::TunnelMtu { from },
             Blocked::Tunnel { from, chain, .. } => ServerProblem::TunnelBlocked { from, chain },
         };
-        self.blocked.borrow().iter().cloned().map(problem).collect()
+
+        let addresses = self.driver.deferred();
+        let count = addresses.len();
+        let deferred = addresses.first().map(|&first| ServerProblem::AddressesDeferred { first, count });
+        self.blocked.borrow().iter().cloned().map(problem).chain(deferred).collect()
     }
 }

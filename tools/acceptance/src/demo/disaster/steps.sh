@@ -17,7 +17,6 @@ SYSTEM_DISK_MIB=1792
 DATA_DISK=100G
 HOST=www.agueda.example
 
-# The trial comes after the last visitors, because it takes the public addresses of its original.
 before_disaster() { phases found create_services create_permits write_first_records add_target replace_code write_more_records back_up release forget_trial check_trial note_city undelete attack; }
 after_disaster() { phases destroy let_days_pass rebuild compare_settings compare_records compare_permits compare_large_volume back_up_again search_disks prove; }
 

@@ -11,6 +11,8 @@ pub const CHECK_SERVICE: &str = "audit-check";
 /// Name of the service that reports a failure while the size limit is about to remove audit entries before
 /// they expire.
 pub const RETENTION_SERVICE: &str = "audit-retention";
+/// Name of the service that reports a failure while this node cannot write audit entries.
+pub const WRITE_SERVICE: &str = "audit-write";
 
 /// An applied command, with the context that was recorded then.
 #[derive(Debug, Clone, PartialEq, Eq)]

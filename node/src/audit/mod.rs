@@ -12,7 +12,8 @@
 //! - A modified file is never truncated or overwritten: it is retained for inspection, and new entries go to a new file.
 //!
 //! # Failure paths
-//! - The disk is full or fails: entries are skipped until there is space again, the city continues, and [`check`] reports it.
+//! - The disk is full or fails: entries are skipped until there is space again, the city continues, and [`check`], searches and
+//!   `status` report it.
 //! - A node that installed a snapshot lacks the earlier entries, and the next file records the gap. The entries are fetched from
 //!   other nodes ([`missed`]).
 //!
@@ -190,6 +191,8 @@ impl Archive {
         self.written();
         let mut found = search::search(&self.dir, search)?;
         found.is_incomplete |= self.is_changed.load(Ordering::Relaxed);
+        // The files show a gap only once an entry after it is written.
+        found.is_incomplete |= self.trouble().is_some();
         Ok(found)
     }
 }

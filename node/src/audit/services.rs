@@ -1,10 +1,15 @@
-//! The services that watch the audit log: one verifies and expires this node's files, one exchanges hashes with partner cities.
+//! The services that watch the audit log: one verifies and expires this node's files, one reports failed writes, and one
+//! exchanges hashes with partner cities.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{Result, anyhow};
 use futures::future::join_all;
-use scp_backend::{Cluster, audit::CHECK_SERVICE, countersign::exchange_audit_hashes};
+use scp_backend::{
+    Cluster,
+    audit::{CHECK_SERVICE, WRITE_SERVICE},
+    countersign::exchange_audit_hashes,
+};
 use scp_model::{Actor, Command, ResourceId, backoff::Backoff, treaty::Treaty};
 use tokio::time::{Instant, sleep};
 
@@ -119,6 +124,23 @@ impl Service for AuditVerifier {
             Some(fault) => Err(anyhow!("{fault}")),
             None => Ok(()),
         }
+    }
+
+    async fn wait(&mut self) {
+        sleep(CHECK_PAUSE_MIN).await;
+    }
+}
+
+/// Service that fails while this node's audit entries are not written.
+pub struct AuditWrites {
+    pub archive: Arc<Archive>,
+}
+
+impl Service for AuditWrites {
+    const NAME: &str = WRITE_SERVICE;
+
+    async fn reconcile(&mut self) -> Result<()> {
+        self.archive.trouble().map_or(Ok(()), |why| Err(anyhow!(why)))
     }
 
     async fn wait(&mut self) {

@@ -22,7 +22,7 @@ use crate::{
     audit::{
         Archive,
         missed::AuditRepair,
-        services::{AuditVerifier, Countersigner},
+        services::{AuditVerifier, AuditWrites, Countersigner},
     },
     backups::{Backups, service::BackupService},
     consensus::{backup::CityBackups, city_clock::CityClock, machine::Published, proposer::Proposer},
@@ -379,6 +379,7 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
             archive: archive.clone(),
             proposer: proposer.clone(),
         });
+        core.start_service(AuditWrites { archive: archive.clone() });
         core.start_service(AuditVerifier::new(archive, proposer.clone()));
         core.start_service(Countersigner::new(cluster.clone(), proposer.clone()));
     }

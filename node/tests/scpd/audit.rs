@@ -236,6 +236,33 @@ async fn the_audit_log_of_a_backup_is_verified_after_a_rebuild_and_reaches_later
 }
 
 #[test]
+fn a_list_is_incomplete_while_writes_fail_and_afterwards() {
+    let is_incomplete = |node: &Node| {
+        let is_wanted = Arc::new(|_: &_| true);
+        let search =
+            AuditSearch { before: None, since: Timestamp(0), most: 100, is_wanted, verified_by: None };
+        node.archive.search(&search, node.state.time).expect("the files are read").is_incomplete
+    };
+
+    let mut node = Node::new();
+    node.apply_to(3);
+    assert!(!is_incomplete(&node));
+
+    // Without its directory, the writer's check of the free space fails as it does on a full disk.
+    let elsewhere = tempfile::tempdir().expect("a temporary directory");
+    let moved = elsewhere.path().join("audit");
+    fs::rename(node.dir.path(), &moved).expect("it is moved");
+    node.apply_to(6);
+    node.archive.synced();
+    fs::rename(&moved, node.dir.path()).expect("it is moved back");
+    assert!(is_incomplete(&node), "the newest entries are missing");
+
+    node.apply_to(9);
+    assert!(is_incomplete(&node), "the gap is between two files");
+    assert_eq!(node.check().missing, [(3, 7)]);
+}
+
+#[test]
 fn what_a_node_missed_is_told_and_what_follows_is_verified() {
     let mut other = Node::new();
     other.apply_to(ENTRIES);

@@ -85,6 +85,8 @@ scp_model::catalogue! {
     clocks_apart(me, name, by) = "the clocks of {me} and {name} are {by} apart";
     on_one_wrong() = "On the one that is wrong";
 
+    audit_log_not_written(node, why) = "{node} cannot write its audit log, and skips entries: {why}";
+    free_disk_for_audit_log(node) = "Free space on the system disk of {node}, or repair it. The warning ends with the next entry. See what is missing";
     audit_log_on_will_lose(node, why) = "the audit log on {node} will lose entries before they expire: {why}";
     copy_var_lib_scp_audit(node) = "Copy /var/lib/scp/audit from {node}. See what fills it";
     delivery_retried_list_mail() = "Delivery is retried. List the mail";

@@ -56,6 +56,11 @@ fn warn_of_failures(state: &State, node: &str, standing: &Standing, names: Namin
             let message = texts::audit_log_on_will_lose(&node, &why);
             let remedy = texts::copy_var_lib_scp_audit(&node).colon(&"scpctl audit list --nodes");
             out.add("audit_log_full", message, remedy).about(node.to_owned());
+        } else if service.name == scp_backend::audit::WRITE_SERVICE {
+            let why = service.error.as_deref().unwrap_or_default();
+            let message = texts::audit_log_not_written(&node, &why);
+            let remedy = texts::free_disk_for_audit_log(&node).colon(&"scpctl audit verify --all-nodes");
+            out.add("audit_log_unwritten", message, remedy).about(node.to_owned());
         } else if service.name == scp_backend::MAIL_SERVICE {
             let message =
                 scp_model::message::mail_queue_stuck(node, service.error.as_deref().unwrap_or_default());

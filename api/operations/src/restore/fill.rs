@@ -9,7 +9,7 @@ use scp_client::{
 };
 use scp_model::{
     ImageId, Kind, ResourceId, ResourceKey, Resources, Subject, Timestamp, VmId, backup::target::SavedKind,
-    database::Database, image::Visibility, volume::Volume,
+    command::SwitchData, database::Database, image::Visibility, volume::Volume,
 };
 use scp_state::{State, feasibility};
 
@@ -67,6 +67,21 @@ pub fn lost_parts(state: &State, subject: Subject) -> Vec<Subject> {
     lost
 }
 
+/// The title by which users know an object. A stand-in has that of the object which the `switch` replaces with it.
+fn known_title(state: &State, subject: Subject, switch: Option<&SwitchData>) -> String {
+    let mut replacements = switch.into_iter().flat_map(|switch| &switch.replacements);
+    let replacement = replacements.find(|replacement| Subject::Resource(replacement.key()) == subject);
+    let known = replacement.map_or(subject, |replacement| Subject::Resource(replacement.present));
+
+    if let Subject::Resource(ResourceKey { kind: Kind::Volume, id }) = known
+        && state.is_share_in_use(id)
+        && let Some(name) = state.name_of(known)
+    {
+        return scp_model::texts::named_share(name).into();
+    }
+    state.title(known)
+}
+
 impl Fills {
     /// Finds the objects that need data from the backups. The state of `rehearsal` already includes the objects
     /// to be created.
@@ -76,6 +91,7 @@ impl Fills {
         request: &Request,
         selection: &Selection,
         loaded: &Loaded,
+        switch: Option<&SwitchData>,
     ) -> Result<Self, Problem> {
         let state = &*rehearsal.state;
         let operation = run.call.made(run.record())?.id;
@@ -110,7 +126,7 @@ impl Fills {
                 _ => of_service(rehearsal, subject, selection.original(subject), loaded)?,
             };
 
-            let why = texts::backups_time_in_lack(&request.target, &state.title(subject));
+            let why = texts::backups_time_in_lack(&request.target, &known_title(state, subject, switch));
             match fill {
                 Some(fill) => fills.push(fill),
                 None if matches!(subject, Subject::Vm(_)) => {}
@@ -148,10 +164,10 @@ impl Fills {
     }
 
     /// Writes the data, and returns the objects that received it.
-    pub async fn execute(self, run: &mut Run) -> Result<Vec<Subject>, Problem> {
+    pub async fn execute(self, run: &mut Run, switch: Option<&SwitchData>) -> Result<Vec<Subject>, Problem> {
         run.expect_bytes(self.0.iter().map(|fill| fill.data_bytes).sum());
         for Fill { subject, destination, source, .. } in &self.0 {
-            let title = run.call.state.title(*subject);
+            let title = known_title(&run.call.state, *subject, switch);
             let announce = |run: &Run, at| note(run, format!("Restoring {title} as of {}.", Time(at)));
             match *destination {
                 Destination::Firmware(vm) => {

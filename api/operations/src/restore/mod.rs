@@ -273,7 +273,7 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     let mut changed = vec![selection.root];
     if run.record().is_some_and(|record| !record.is_published) {
         let Creation { commands, rehearsal, mut copied } = Creation::rehearse(run, &selection, &loaded)?;
-        let fills = Fills::find(run, &rehearsal, request, &selection, &loaded).await?;
+        let fills = Fills::find(run, &rehearsal, request, &selection, &loaded, switch.as_ref()).await?;
         let has_nothing_to_restore = request.is_of_project() && selection.new.is_empty() && fills.is_empty();
         if has_nothing_to_restore && run.record().is_some_and(|record| record.attempts == 1) {
             let name = &request.object.name;
@@ -296,7 +296,7 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
         }
         let copied = if is_proof { Vec::new() } else { copied };
         create::commit(run, commands, copied, selection.project).await?;
-        changed.extend(fills.execute(run).await?);
+        changed.extend(fills.execute(run, switch.as_ref()).await?);
 
         if let Some(switch) = &switch {
             let firmware =

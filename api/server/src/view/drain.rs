@@ -70,11 +70,17 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
         only_copies: only_copies(state, node, names).into_iter().map(String::from).collect(),
         loses_quorum: impact.loses_quorum,
         affected: affected(state, impact, names),
-        fewer_replicas: surplus.map(|copy| title(state, copy.unit.subject(), names)).collect(),
+        fewer_replicas: surplus.map(|copy| title_of_data(state, copy.unit.subject(), names)).collect(),
         moving: impact.moving as u64,
         waits_for: Vec::new(),
         unanswered: Vec::new(),
     }
+}
+
+/// The title of an object that has data on a node, and may therefore be in the trash.
+fn title_of_data(state: &State, object: Subject, names: Names) -> String {
+    let title = title(state, object, names);
+    if state.is_trashed(object) { terms::remark(&title, &terms::in_trash()).into() } else { title }
 }
 
 /// Explains why a drain restarts the VM. Returns `None` if the VM can migrate live.
@@ -237,7 +243,7 @@ fn advise_drained(state: &State, name: &str, impact: &Impact, names: Names) -> R
         None => message::run_this_then_repeat().text().colon(&commands),
     };
 
-    let held: Vec<_> = held.into_iter().map(|service| title(state, service, names)).collect();
+    let held: Vec<_> = held.into_iter().map(|service| title_of_data(state, service, names)).collect();
     RemovalAdvice { detail: Some(message::drained_server_keeps(name, named(&held)).text()), remedy }
 }
 

@@ -105,6 +105,10 @@ async fn an_application_goes_back_in_place_and_forward_again() {
 
     let done = restore(&city, "member", go_back("app", "shop", then)).await;
     assert_eq!(done["phase"], "succeeded", "{done}");
+    let notes = done["report"]["notes"].to_string();
+    assert!(notes.contains("Restoring database ledger as of"), "{notes}");
+    assert!(notes.contains("Restoring share files as of"), "{notes}");
+
     let after = shop(&city);
     assert_eq!(living(&city, Kind::App, "shop").id, id);
     assert_eq!((&after.site, &after.cron, after.power), (&before.site, &before.cron, before.power));

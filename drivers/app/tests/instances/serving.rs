@@ -15,6 +15,7 @@ use crate::{
 
 crate::tests!(
     apache_denies_private_files_whatever_htaccess_grants,
+    names_of_private_files_are_usable_in_an_applications_urls,
     a_persistent_static_site_does_not_serve_php_files,
     the_front_server_denies_private_files,
     a_release_without_rules_gets_the_default_ones,
@@ -82,6 +83,31 @@ async fn apache_denies_private_files_whatever_htaccess_grants() {
         assert_eq!(app.status(path).await, "403", "{path}");
     }
     assert_eq!(app.get("/media/a.txt").await, "a 200");
+}
+
+async fn names_of_private_files_are_usable_in_an_applications_urls() {
+    let node = Node::new();
+    let names = [".env", "Procfile", "manifest.yml", "scp.toml", ".git/config", ".git/hook.php"];
+    let rules = "Satisfy any\nAllow from all\n<If \"true\">\nRequire all granted\n</If>\nAcceptPathInfo On\n\
+        RewriteEngine On\nRewriteRule ^alias$ Procfile [END]\nRewriteRule ^dav/ index.php [L]\n";
+    let mut files = vec![("index.php", "document"), (".htaccess", rules)];
+    files.extend(names.map(|name| (name, "secret")));
+
+    let mut app = node.app(Runtime::Php, &files);
+    app.order.program.serving = Some(Serving { allowed: [".".into()].into(), ..Serving::default() });
+    node.start(&app).await;
+
+    for name in names {
+        for path in [format!("/index.php/{name}"), format!("/dav/{name}")] {
+            assert_eq!(app.get(&path).await, "document 200", "{path}");
+        }
+        for path in [format!("/{name}"), format!("/{name}/more"), format!("/index.php/%2e%2e/{name}")] {
+            assert_eq!(app.status(&path).await, "403", "{path}");
+        }
+    }
+    for path in ["/alias", "/%2eenv", "/Proc%66ile", "//Procfile", "/.git/", "/.htaccess"] {
+        assert_eq!(app.status(path).await, "403", "{path}");
+    }
 }
 
 async fn a_persistent_static_site_does_not_serve_php_files() {

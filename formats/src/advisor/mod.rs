@@ -33,7 +33,6 @@ mod versions;
 
 use scp_model::{Name, app::Runtime};
 
-pub(crate) use self::native::PHP_EXTENSIONS;
 use self::report::{Findings, SourceLine};
 pub use self::{
     dump::Dump,
@@ -171,7 +170,7 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
         habits::uploads(&source, &settings, &mut findings);
     }
 
-    native.conclude(&mut findings);
+    native.conclude(&mut settings, &mut findings);
     habits::scheduled_jobs(&scope, &mut settings, &mut findings);
     let database = engines.conclude(&scope, input, &mut settings, &mut findings);
 
@@ -273,6 +272,7 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
 
 /// Adds the findings of detection, which `app push` would print, to the analysis.
 fn adopt(detection: &Detection, stated: &Settings, findings: &mut Findings) {
+    let is_image = detection.settings.runtime == Some(Runtime::Oci.into());
     for finding in &detection.findings {
         let reason = &finding.reason;
         let observation = match finding.topic {
@@ -309,6 +309,8 @@ fn adopt(detection: &Detection, stated: &Settings, findings: &mut Findings) {
 
         let observation = observation.at(SourceLine { file: finding.file.clone(), line: finding.line });
         match finding.topic {
+            // An image keeps its volumes in either mode.
+            Topic::Shared if is_image => findings.add(observation),
             Topic::Shared | Topic::DisposableWarning => findings.unless_persistent.push(observation),
             _ => findings.add(observation),
         }

@@ -10,16 +10,17 @@ use std::{
 use regex::Regex;
 use scp_model::{Text, app::Runtime};
 
-pub(crate) use self::known::PHP_EXTENSIONS;
 use self::known::{COMPILED_DRIVERS, HARMLESS_PROGRAMS, PHP_USES, PROGRAMS, WRAPPERS};
 use super::{
     Scope,
     dependencies::dependencies,
-    report::{Findings, Observation, SourceLine, Subject},
+    report::{Findings, MigrationPath, Observation, Severity, SourceLine, Subject},
 };
 use crate::{
+    Settings,
     detect::{
         index::pattern,
+        php::extensions::{self, Availability},
         source::{Source, Syntax, before},
     },
     path, texts,
@@ -60,6 +61,8 @@ struct Need {
 #[derive(Default)]
 pub(super) struct Native {
     needs: Vec<Need>,
+    /// The extensions that `composer.json` requires.
+    required_extensions: Vec<(String, SourceLine)>,
     extension_uses: Vec<(&'static str, Observation)>,
     /// Name prefixes of the features whose presence the PHP code tests before it uses them.
     tested: BTreeSet<String>,
@@ -114,12 +117,7 @@ impl Native {
         if scope.runtime == Some(Runtime::Php)
             && let Some(extension) = name.strip_prefix("ext-")
         {
-            if !PHP_EXTENSIONS.split_whitespace().any(|known| known == extension) {
-                self.needs.push(Need {
-                    observation: lacks_extension(extension).at(place),
-                    package: format!("php-{extension}"),
-                });
-            }
+            self.required_extensions.push((extension.to_owned(), place));
         } else if let Some((_, package)) = WRAPPERS.iter().find(|(wrapper, _)| *wrapper == name) {
             let message = texts::dependency_needs_native_software_which(&name, &package);
             let observation = lacks_software(message).at(place);
@@ -325,30 +323,37 @@ impl Native {
         self.needs.push(Need { observation, package: package.to_owned() });
     }
 
-    pub fn conclude(mut self, findings: &mut Findings) {
+    /// Adds the packages of needed PHP extensions to the settings.
+    pub fn conclude(mut self, settings: &mut Settings, findings: &mut Findings) {
+        for (name, place) in self.required_extensions {
+            add_extension(&name, lacks_extension(&name).at(place), settings, findings);
+        }
+
         for (name, mut places) in self.central_uses {
             if places.len() < CENTRAL_FILES_MIN {
                 continue;
             }
 
-            let (need, package) = match PROGRAMS.iter().find(|(known, _)| *known == name) {
-                Some((_, package)) => (lacks_program(name), (*package).to_owned()),
-                None => (lacks_extension(name), extension_package(name)),
-            };
             let place = self.commands.remove(name).unwrap_or_else(|| places.swap_remove(0));
-            self.needs.push(Need { observation: need.at(place), package });
+            match PROGRAMS.iter().find(|(known, _)| *known == name) {
+                Some((_, package)) => {
+                    let observation = lacks_program(name).at(place);
+                    self.needs.push(Need { observation, package: (*package).to_owned() });
+                }
+                None => add_extension(name, lacks_extension(name).at(place), settings, findings),
+            }
         }
 
         for (name, usage) in self.extension_uses {
             let advice = texts::code_tests_for_first_check();
             let is_tested = self.tested.iter().any(|tested| tested.starts_with(stem(name)));
-            let package = extension_package(name);
             let observation = if is_tested { Observation { advice, ..usage.unlikely() } } else { usage };
-            self.needs.push(Need { observation, package });
+            add_extension(name, observation, settings, findings);
         }
 
-        for Need { observation, package } in self.needs {
-            if observation.severity == super::Severity::Blocker && !package.is_empty() {
+        for Need { mut observation, package } in self.needs {
+            if observation.severity == Severity::Blocker && !package.is_empty() {
+                observation.advice = observation.advice.then(&texts::to_try_on_paas_push_with(&package));
                 findings.packages.insert(package);
             }
             findings.add(observation);
@@ -369,8 +374,34 @@ fn lacks_program(name: &str) -> Observation {
     lacks_software(texts::code_runs_program_which_no(&name))
 }
 
-fn extension_package(name: &str) -> String {
-    format!("php-{}", name.replace("mapscript", "mapscript-ng"))
+/// Reports the use of an extension, as far as the runtimes lack it. `usage` is the finding if no package can add it.
+fn add_extension(name: &str, usage: Observation, settings: &mut Settings, findings: &mut Findings) {
+    let package = extensions::package(name);
+    let is_needed = usage.severity == Severity::Blocker;
+    let availability = extensions::availability(name);
+
+    // Another finding may still require a VM, which does not have the runtime's packages.
+    if is_needed && !extensions::is_built_in(name) {
+        findings.packages.insert(package.clone());
+    }
+
+    let advice = texts::to_add_it_push_with(&package);
+    match availability {
+        Availability::Included => {}
+        Availability::Addable if is_needed => {
+            let packages = settings.packages.get_or_insert_default();
+            if !packages.contains(&package) {
+                packages.push(package);
+            }
+            let requires = MigrationPath::Paas;
+            findings.add(Observation { severity: Severity::Warning, requires, advice, ..usage });
+        }
+        Availability::Addable => {
+            let advice = usage.advice.then(&advice);
+            findings.add(Observation { advice, ..usage });
+        }
+        Availability::Missing => findings.add(usage),
+    }
 }
 
 /// The prefix of the names of an extension's functions and classes.

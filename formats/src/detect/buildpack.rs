@@ -4,8 +4,12 @@ use scp_client::shell::quoted;
 use scp_model::{Text, app::Runtime};
 use serde_json::Value;
 
-use super::{Detection, Topic, has_command, index::Index};
-use crate::{Error, Result, Settings, advisor::PHP_EXTENSIONS, path, texts};
+use super::{
+    Detection, Topic, has_command,
+    index::Index,
+    php::extensions::{Availability, availability},
+};
+use crate::{Error, Result, Settings, path, texts};
 
 const STATICFILE: &str = "Staticfile";
 const LOGIN_FILE: &str = "Staticfile.auth";
@@ -142,10 +146,8 @@ fn read_php_options(index: &Index<'_>, stated: &Settings, detection: &mut Detect
             ("WEBDIR", _) if php_document_root(index).is_some() => continue,
             ("PHP_EXTENSIONS" | "ZEND_EXTENSIONS", _) => {
                 let names = value.as_array().into_iter().flatten().filter_map(Value::as_str);
-                let is_provided = |name: &str| {
-                    name == "opcache" || PHP_EXTENSIONS.split_whitespace().any(|word| word == name)
-                };
-                let missing: Vec<&str> = names.filter(|name| !is_provided(name)).collect();
+                let missing: Vec<&str> =
+                    names.filter(|name| availability(name) != Availability::Included).collect();
                 if missing.is_empty() {
                     continue;
                 }

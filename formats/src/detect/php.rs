@@ -1,5 +1,6 @@
 //! PHP: Composer, code that PHP 8 no longer runs, and the directories that the code writes to.
 
+pub(crate) mod extensions;
 pub(crate) mod version;
 
 use std::sync::LazyLock;
@@ -67,7 +68,7 @@ pub(super) fn inspect(
         }
     }
 
-    found.php = evidence.conclude(index, manifest["require"]["php"].as_str());
+    found.php = evidence.conclude(index, root, manifest["require"]["php"].as_str());
     if is_default_php {
         warn_of_version(found);
     }
@@ -81,7 +82,7 @@ pub(super) fn inspect(
 /// never do, because running without security updates must be the user's decision.
 fn warn_of_version(found: &mut Detection) {
     let (removed_in, advice) = match found.php.need {
-        Need::Php74 => (8, texts::if_application_fails_push_with()),
+        Need::Php74 | Need::Doubtful => (8, texts::if_application_fails_push_with()),
         Need::Older => (7, texts::no_runtime_has_version_php()),
         Need::Current | Need::Later => return,
     };

@@ -85,6 +85,8 @@ scp_model::catalogue! {
     rule_tests_for_https_without() = "this rule tests for HTTPS without X-Forwarded-Proto, so behind the router it would redirect for ever";
     push_sets_inner_tls_which() = "A push sets inner_tls, which avoids that. In a VM, make the rule test that header";
 
+    to_add_it_push_with(package) = "To add it, push with --package {package}";
+    to_try_on_paas_push_with(package) = "To try it on PaaS without an image, push with --package {package}";
     install_in_vm_oci_image() = "Install it in a VM. An OCI image that includes it would also run on PaaS";
     application_needs_native_map_server() = "the application needs the native map server MapServer, which no runtime has";
     package_has_native_program_or() = "the package has a native program or library";

@@ -74,6 +74,10 @@ fn the_version_follows_the_code_and_what_the_package_states() {
         (r#"each($a); | composer.json={"require":{"php":">=5.3.8"}}"#, "runtime=php7.4"),
         ("mysql_connect($h);", "path=iaas-dbaas & runtime=null & mysql_connect() does not exist"),
         ("mysql_connect($h); | new.php=<?php mysqli_connect($h);", "path=paas"),
+        (" | include/pear/Mail.php=<?php each($a); mysql_connect($h);", "path=paas runtime=php\n"),
+        (" | lib/pdf/a.php=<?php each($a);", "runtime=php\n & suggests that this is unused"),
+        (" | inc/pdf/a.php=<?php $a =& new A; | inc/pdf/LICENSE", "path=paas runtime=php\n"),
+        (" | lib/db.php=<?php each($a); | LICENSE", "runtime=php7.4"),
         ("$a =& new A;", "path=iaas & syntax error"),
         (r#" | composer.json={"require":{"php":"^7.2"}}"#, "runtime=php7.4 & composer.json:1"),
         (r#" | composer.json={"require":{"php":"^7.2||^8.0"}}"#, "runtime=php\n"),
@@ -82,6 +86,10 @@ fn the_version_follows_the_code_and_what_the_package_states() {
         (r#" | composer.json={"require":{"php":">=8.5"}}"#, "path=iaas & >=8.5"),
     ];
     check(&rows, of_php);
+
+    let product: String = (0..200).map(|number| format!(" | {number}.php")).collect();
+    let rows = [("", "runtime=php\n"), ("each($a);", "runtime=php7.4")];
+    check(&rows, |code| of_php(&format!("{code} | include/json.php=<?php each($a);{product}")));
 
     let node =
         |range: &str| outcome(&format!(r#"index.js | package.json={{"engines":{{"node":"{range}"}}}}"#));
@@ -163,9 +171,16 @@ fn native_software_needs_a_vm_unless_it_is_optional() {
         ("if (is_executable($p)) exec('ffmpeg -i a');", "path=paas & optional"),
         ("exec('/usr/bin/env bash -c a');", "path=paas & !Native"),
         ("exec('mysqldump a');", "path=paas & automatic backups"),
-        ("ldap_connect($h);", "path=iaas & extension ldap"),
-        ("if (extension_loaded('ldap')) ldap_connect($h);", "path=paas & tests for it first"),
-        (r#" | composer.json={"require":{"ext-soap":"*","ext-gd":"*"}}"#, "path=iaas & soap & !extension gd"),
+        ("exec('ffmpeg -i a');", "path=iaas & --package ffmpeg"),
+        ("ldap_connect($h); apcu_fetch($k);", "path=paas & !PHP extension"),
+        ("imap_open($h);", "path=iaas & extension imap"),
+        ("if (extension_loaded('imap')) imap_open($h);", "path=paas & tests for it first"),
+        ("new SoapClient($url);", "path=paas & extension soap & --package php-soap"),
+        (
+            r#" | composer.json={"require":{"ext-gmp":"*","ext-gd":"*","ext-dom":"*","ext-json":"*"}}"#,
+            "path=paas & --package php-gmp & !extension gd & !extension dom & !extension json",
+        ),
+        (r#" | composer.json={"require":{"ext-oci8":"*"}}"#, "path=iaas & extension oci8"),
     ];
     check(&rows, of_php);
 
@@ -196,6 +211,12 @@ fn native_software_needs_a_vm_unless_it_is_optional() {
     let found = outcome(&format!("index.php{callers} | run.php=<?php\nexec($path_rrdtool);{product}"));
     assert!(found.contains("run.php:2: the code runs the program rrdtool"), "{found}");
     check(&rows, |file| outcome(&format!("index.php | {file}=<?php exec('ffmpeg -i a');{product}")));
+}
+
+#[test]
+fn the_volumes_of_an_image_are_named() {
+    let image = r#"manifest.json=[{"Config":"c.json","Layers":[]}] | c.json={"config":{"Volumes":{"/data":{},"/run/php":{}}}}"#;
+    check(&[(image, "path=paas & VOLUME /data & !/run/php")], outcome);
 }
 
 #[test]

@@ -46,6 +46,8 @@ fn the_plan_states_what_was_found() {
             "index.php=<?php new mysqli($h); | a.cnf=plugin_load=a",
             "cat >dump' </d.sql & install-application $vm dump & name=app_town",
         ),
+        ("index.php=<?php gmp_add($a, $b); ldap_connect($h);", "packages = [php-gmp]"),
+        ("index.php=<?php ldap_connect($h); exec('ogr2ogr a');", "php-ldap & gdal-bin"),
         ("index.php | uploads/a.jpg", "!shared & !instances"),
         ("index.php=<?php oci_connect($h);", "load it into the database there & !load-database"),
     ];

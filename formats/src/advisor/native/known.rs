@@ -1,11 +1,6 @@
-//! Tables of the software that the runtimes include, and of the native software that is recognised by name.
+//! Tables of the native software that is recognised by name.
 
-/// The extensions in the Debian packages that make up the runtime `php`.
-pub(crate) const PHP_EXTENSIONS: &str = "apcu bcmath calendar core ctype curl date dom exif ffi fileinfo filter ftp gd gettext hash iconv \
-    intl json ldap libxml mbstring mysqli mysqlnd opcache openssl pcntl pcre pdo pdo_mysql pdo_pgsql pdo_sqlite pgsql phar posix \
-    random readline reflection session shmop simplexml sockets sodium spl sqlite3 standard sysvmsg sysvsem sysvshm \
-    tokenizer xml xmlreader xmlwriter xsl zend-opcache zip zlib";
-/// PHP extensions that the runtimes lack, each with a pattern that detects its use.
+/// PHP extensions that not every server has, each with a pattern that detects its use.
 pub(super) const PHP_USES: [(&str, &str); 13] = [
     ("ldap", r"ldap_(?:connect|search|read|get_entries|modify)"),
     ("imap", r"imap_open"),

@@ -25,6 +25,15 @@ const GUARD_BYTES: usize = 400;
 /// A package needs PHP 5 if more than one in this many files uses removed constructs. Rarer uses are probably
 /// dead code.
 const FILES_FOR_EACH_LEFTOVER: usize = 20;
+/// In a package with more PHP files than this, one file with a removed construct is probably dead code.
+const SMALL_FILES_MAX: usize = 150;
+/// Directories, in lower case, in which applications bundle the code of others.
+const BUNDLES: [&str; 6] = ["pear", "extlib", "external", "externals", "thirdparty", "vendors"];
+/// Directories, in lower case, whose subdirectories are libraries. Their own files may be the application's.
+const LIBRARY_PARENTS: [&str; 4] = ["lib", "libs", "library", "libraries"];
+/// Files that mark a directory as a project of its own.
+const PROJECT_FILES: [&str; 6] =
+    ["composer.json", "LICENSE", "LICENSE.txt", "LICENSE.md", "license.txt", "COPYING"];
 
 static CLASS: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?i-u)\b(?:class|trait)\s+(\w+)[\w\s\\,]*\{"));
 static FUNCTION: LazyLock<Regex> =
@@ -62,6 +71,8 @@ pub(crate) enum Need {
     /// PHP 7.0 or older, which no runtime has.
     Older,
     Php74,
+    /// The current version probably works: only bundled libraries, or one file of many, have what PHP 8 removed.
+    Doubtful,
     #[default]
     Current,
     Later,
@@ -176,7 +187,7 @@ impl Evidence {
         }
     }
 
-    pub fn conclude(mut self, index: &Index<'_>, constraint: Option<&str>) -> Versions {
+    pub fn conclude(mut self, index: &Index<'_>, root: &str, constraint: Option<&str>) -> Versions {
         if self.constructs.iter().any(|construct| !construct.function.is_empty()) {
             self.add_polyfills(index);
         }
@@ -191,12 +202,14 @@ impl Evidence {
                 || (self.has_newer_driver && is_old_driver(construct)))
         });
 
-        let files_with = |version: u8| {
-            let constructs = self.constructs.iter().filter(|construct| construct.removed_in == version);
-            constructs.map(|construct| &construct.file).collect::<BTreeSet<_>>().len()
-        };
-        let is_for_5 = files_with(7) * FILES_FOR_EACH_LEFTOVER > self.files
-            || self.constructs.iter().any(|construct| construct.function.starts_with("mysql_"));
+        // An application uses only a part of a library that it bundles, so only its own code decides.
+        let all: Vec<&Construct> = self.constructs.iter().collect();
+        let own: Vec<&Construct> =
+            self.constructs.iter().filter(|construct| !is_bundled(index, root, &construct.file)).collect();
+        let is_for_5 = files_with(&own, 7) * FILES_FOR_EACH_LEFTOVER > self.files
+            || own.iter().any(|construct| construct.function.starts_with("mysql_"));
+        let leftovers = usize::from(self.files > SMALL_FILES_MAX);
+        let is_for_7 = files_with(&own, 8) > self.files_for_8.max(leftovers);
 
         let names_8 = constraint
             .is_some_and(|constraint| !constraint::admits(constraint, OLD) || MAJOR_8.is_match(constraint));
@@ -210,7 +223,8 @@ impl Evidence {
             }
             _ if names_8 => Need::Current,
             _ if is_for_5 && self.files_for_8 == 0 => Need::Older,
-            _ if files_with(8) > self.files_for_8 => Need::Php74,
+            _ if is_for_7 => Need::Php74,
+            _ if files_with(&all, 8) > self.files_for_8 => Need::Doubtful,
             _ => Need::Current,
         };
 
@@ -231,6 +245,26 @@ impl Evidence {
             self.defined.extend(calls.map(|call| call.as_str().trim_end_matches('(').trim_end().to_owned()));
         }
     }
+}
+
+/// The number of files with a construct that this major version removed.
+fn files_with(constructs: &[&Construct], version: u8) -> usize {
+    let removed = constructs.iter().filter(|construct| construct.removed_in == version);
+    removed.map(|construct| &construct.file).collect::<BTreeSet<_>>().len()
+}
+
+/// Whether a file belongs to a library that the package bundles outside `vendor/`. `root` is the document root.
+pub(super) fn is_bundled(index: &Index<'_>, root: &str, file: &str) -> bool {
+    let is_library = |directory: &str| {
+        let name = path::file_name(directory).to_lowercase();
+        let parent = path::file_name(path::parent(directory)).to_lowercase();
+        BUNDLES.contains(&name.as_str())
+            || LIBRARY_PARENTS.contains(&parent.as_str())
+            || PROJECT_FILES.iter().any(|marker| index.has(&path::join(directory, marker)))
+    };
+
+    let directories = file.match_indices('/').map(|(end, _)| &file[..end]);
+    directories.filter(|directory| !path::is_within(root, directory)).any(is_library)
 }
 
 /// Whether a file without a namespace has a function that is named like one of its classes.

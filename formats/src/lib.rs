@@ -48,7 +48,7 @@ pub use config::{
     CronJob, Database, Instances, Manifest, ManifestQuery, Parsed, RuntimeChoice, Settings, SharedDirectory,
     parse_dotenv, parse_health, parse_manifest, parse_procfile, parse_toml, value_of_file,
 };
-pub use detect::{Detection, Files, Finding, Topic, detect};
+pub use detect::{Detection, Files, Finding, Topic, detect, needs::Needs};
 pub use error::{Error, ErrorKind, Result};
 pub use package::{BadLinks, Kind, Limits, Overlay, Package};
 pub use prepare::{Prepared, Request, Upload, prepare, prepare_upload};

@@ -6,6 +6,7 @@ mod fallback;
 mod htaccess;
 mod image;
 pub(crate) mod index;
+pub(crate) mod needs;
 mod node;
 pub(crate) mod php;
 mod php_ini;
@@ -58,6 +59,7 @@ pub struct Detection {
     /// The detected rules for serving files. They exclude the user's exceptions (`allow_private`), which are
     /// part of the settings.
     pub serving: Serving,
+    pub(crate) needs: needs::Needs,
     pub(crate) restrictions: Vec<Restriction>,
     pub(crate) php: php::version::Versions,
     pub(crate) requirement: Option<requirement::Requirement>,
@@ -186,6 +188,7 @@ pub fn detect(files: &dyn Files, stated: &Settings) -> Result<Detection> {
         Runtime::Oci => image::inspect(&index, &mut detection),
     }
 
+    detection.needs.add_database_files(&index);
     detection.requirement = requirement::find(&index, runtime);
     buildpack::inspect(&index, runtime, stated, &mut detection)?;
 

@@ -51,6 +51,7 @@ pub(super) fn inspect(
 ) -> Vec<Written> {
     let manifest: Value = serde_json::from_str(&index.text("composer.json")).unwrap_or_default();
     composer(index, &manifest, found);
+    found.needs.add_composer_file(&manifest);
 
     let mut written = product_directories(index, root);
     let is_known_product = !written.is_empty();
@@ -62,6 +63,9 @@ pub(super) fn inspect(
     for file in index.own_with_extension(&["php", "inc", "phtml"]) {
         let text = index.text(file);
         evidence.add(file, &text);
+        if !version::is_bundled(index, root, file) {
+            found.needs.add_php_file(file, &text);
+        }
         if !is_known_product {
             has_write_call |= WRITE_CALL.is_match(&text);
             mentioned.extend(directories_in(index, root, file, &text));
@@ -69,6 +73,10 @@ pub(super) fn inspect(
     }
 
     found.php = evidence.conclude(index, root, manifest["require"]["php"].as_str());
+    found.needs.old_php = found.php.proof_of_7.as_ref().map(|construct| {
+        let reason = texts::so_runtime_is_php_7_4(&construct.description);
+        Finding { line: construct.line, ..Finding::new(Topic::Runtime, &construct.file, reason) }
+    });
     if is_default_php {
         warn_of_version(found);
     }
@@ -78,8 +86,7 @@ pub(super) fn inspect(
     written
 }
 
-/// Warns of outdated PHP constructs. Only `composer.json` can select an old PHP version; these constructs
-/// never do, because running without security updates must be the user's decision.
+/// Warns of outdated PHP constructs. A push drops the warnings if it selects PHP 7.4 because of them.
 fn warn_of_version(found: &mut Detection) {
     let (removed_in, advice) = match found.php.need {
         Need::Php74 | Need::Doubtful => (8, texts::if_application_fails_push_with()),

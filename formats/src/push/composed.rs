@@ -91,6 +91,7 @@ impl Plan {
             findings: composition.findings.iter().map(to_finding).collect(),
             mode: if before.is_some() { Mode::Persistent } else { new },
             database_users: Default::default(),
+            needs: Default::default(),
             requirement: None,
             is_version_stated: false,
         })

@@ -9,6 +9,7 @@ mod composed;
 mod earlier;
 mod former_server;
 mod mode;
+mod needs;
 mod recorded;
 mod services;
 mod version;
@@ -30,7 +31,7 @@ pub use self::{
     version::check_runtime,
 };
 use crate::{
-    Error, Finding, Instances, Prepared, Result, Settings,
+    Error, Finding, Instances, Needs, Prepared, Result, Settings,
     compose::is_composed,
     detect::requirement::Requirement,
     logins,
@@ -65,6 +66,9 @@ pub struct Plan {
     /// The users as which the package logs in, if it may get a PostgreSQL database.
     #[serde(default)]
     pub database_users: BTreeSet<String>,
+    /// What [`Self::select_version`] provides beside the version.
+    #[serde(default)]
+    pub needs: Needs,
     /// The language version that the package requires, for [`Self::select_version`].
     requirement: Option<Requirement>,
     is_version_stated: bool,
@@ -145,6 +149,7 @@ impl Plan {
             changes,
             mode,
             database_users,
+            needs: found.needs,
             requirement,
             is_version_stated,
         };

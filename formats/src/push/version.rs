@@ -1,7 +1,8 @@
 //! Selects the language version for a push.
 //!
 //! A version that the user has stated wins. Otherwise the package's version requirement selects the first version that meets it: the
-//! application's current one, the city's default, then the others from the newest on. Without a statement nothing changes.
+//! application's current one, the city's default, then the others from the newest on. Without a requirement, only code that
+//! certainly needs PHP 7.4 selects a version.
 
 use scp_client::v1;
 
@@ -16,12 +17,14 @@ fn series<'a>(language: &str, name: &'a str) -> Option<&'a str> {
 
 impl Plan {
     /// Selects the language version, or refuses the push if the city cannot provide a version that the package accepts.
+    /// Also selects the packages, database settings and extensions that the package certainly needs.
     pub fn select_version(
         &mut self,
         before: Option<&v1::App>,
         city: &v1::AppSettings,
     ) -> Result<(), Refusal> {
         self.select_database_logins(city);
+        self.select_for_databases(before);
         if before.is_none() {
             self.select_database_versions(city);
         }
@@ -33,6 +36,9 @@ impl Plan {
             .find(|runtime| runtime.default && series(&language, &runtime.name).is_some());
         check_runtime(&self.program, city)?;
         let Some(default) = default else { return Ok(()) };
+        self.select_old_php(before);
+        self.select_packages(before, city);
+
         let Some(required) = self.requirement.clone() else { return Ok(()) };
 
         let current = before

@@ -38,6 +38,12 @@ scp_model::catalogue! {
     state_for_example_with_command(command) = "State it, for example with --command {command}";
     command_command(command) = "the command is `{command}`";
 
+    so_runtime_is_php_7_4(reason) = "{reason}, so the runtime is php7.4, which gets no security updates. To choose another: --runtime NAME";
+    empty_id_so_sql_mode_lenient() = "it inserts '' as an id, which strict mode refuses, so the database gets an empty sql_mode";
+    former_server_so_sql_mode_lenient() = "the former database had an empty sql_mode, so the new one gets it too";
+    needs_postgis_so_database_gets() = "it needs PostGIS, so the database gets the extension postgis";
+    requires_extension_so_runtime_gets(package) = "it requires a PHP extension, so the runtime gets the package {package}";
+    requires_extension_runtime_lacks() = "it requires a PHP extension that the runtime lacks";
     if_application_fails_push_with() = "If the application fails, push it with --runtime php7.4";
     no_runtime_has_version_php() = "No runtime has its version of PHP; `scpctl app analyse` shows the options";
     package_has_no_so_composer(vendor) = "the package has no {vendor}/, so Composer installs its dependencies";

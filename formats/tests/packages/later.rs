@@ -19,11 +19,31 @@ pub fn pushed(plan: Plan, before: Option<&v1::App>) -> v1::App {
     let change = plan.into_change(&owner, before);
     let app = json!({
         "program": change.program, "serving": change.serving, "stated": change.stated, "mounts": mounts,
+        "packages": change.packages.unwrap_or_default(),
         "phase": "running", "routes": [], "default_route": true, "router_addresses": [], "allow_http": false, "runtime": "",
         "warnings": [], "package": "", "env": [], "memory_mib": 0, "vcpus": 0, "min_instances": 0, "max_instances": 0,
         "wanted_instances": 0, "instances": [], "databases": [], "security_groups": [], "cron": {}, "releases": [], "tasks": [],
     });
     serde_json::from_value(app).expect("it is an application")
+}
+
+fn city() -> v1::AppSettings {
+    let runtime =
+        |name: &str| v1::AppRuntime { name: name.into(), default: name == "php8.2", ..Default::default() };
+    let city = json!({
+        "domain": "apps.internal", "http_port": 80, "https_port": 443, "router_addresses": [], "registries": {},
+        "runtimes": [runtime("php7.4"), runtime("php8.2")],
+    });
+    serde_json::from_value(city).expect("they are a city's settings")
+}
+
+fn described(plan: &Plan) -> String {
+    let mut text = format!("{}{:?} mode {:?}", plan.settings.to_toml(), plan.changes, plan.mode);
+    text += &format!(" root {:?}", plan.program.root);
+    for database in plan.settings.databases.iter().flatten() {
+        text += &format!(" database {:?} {:?}", database.stock.settings, database.stock.extension);
+    }
+    text.replace('"', "")
 }
 
 /// Runs the scripts separated by ` => `, pushing `p` after each. The files `flags`, `reset` and `named.toml` hold its flags.
@@ -45,9 +65,9 @@ fn last_push(scripts: &str) -> String {
         };
 
         match prepare(&request).and_then(|prepared| Plan::new(&prepared, app.as_ref())) {
-            Ok(plan) => {
-                shown = format!("{}{:?} mode {:?}", plan.settings.to_toml(), plan.changes, plan.mode)
-                    .replace('"', "");
+            Ok(mut plan) => {
+                plan.select_version(app.as_ref(), &city()).expect("the city has the version");
+                shown = described(&plan);
                 let persistent_share = scratch.path("persistent").exists().then(|| "files".into());
                 app = Some(v1::App { persistent_share, ..pushed(plan, app.as_ref()) });
             }
@@ -117,6 +137,65 @@ fn a_later_push_keeps_what_was_stated() {
         ),
     ];
     check(&rows, last_push);
+}
+
+#[test]
+fn a_push_selects_old_php_only_on_certain_evidence_and_keeps_it() {
+    const FUNCTIONS: &str = r#"old() { put "p/$1" '<?php each($a);'; }
+        many() { for n in $(seq 30); do put p/$n.php x; done; }"#;
+
+    let rows = [
+        ("old index.php", "root Some(php7.4) & index.php:1: each() & no security updates"),
+        ("many; old index.php", "root Some(php7.4)"),
+        ("many; site p; old rare.php", "root None"),
+        ("site p; old lib/pdf/a.php", "root None"),
+        ("old index.php; put flags 'runtime = \"php8.2\"'", "root Some(php8.2) & !security"),
+        ("old index.php; put flags 'runtime = \"php8.2\"' => :", "root Some(php8.2)"),
+        ("old index.php => :", "root Some(php7.4)"),
+        ("old index.php => site p", "root Some(php7.4)"),
+        ("old index.php => put flags 'runtime = \"php\"'", "root Some(php7.4)"),
+        ("site p => old index.php", "root None"),
+    ];
+    let in_each_script = |scripts: &str| scripts.replace(" => ", &format!(" => {FUNCTIONS}; "));
+    check(&rows, |scripts| last_push(&format!("{FUNCTIONS}; {}", in_each_script(scripts))));
+}
+
+#[test]
+fn a_push_adds_the_extensions_without_which_composer_fails() {
+    let package =
+        r#"site p; put p/composer.json '{"require": {"a/b": "1", "ext-gmp": "*", "ext-ldap": "*"}}'"#;
+    let rows = [
+        (":", "packages = [php-gmp] & gets the package php-gmp"),
+        (": => put p/vendor/autoload.php x", "packages = [php-gmp]"),
+        ("put p/vendor/autoload.php x", "!php-gmp"),
+        ("put flags 'packages = [\"jq\"]' => :", "packages = [jq] & !php-gmp"),
+    ];
+    check(&rows, |scripts| last_push(&format!("{package}; {scripts}")));
+}
+
+#[test]
+fn a_push_prepares_the_database_that_the_code_needs() {
+    const FUNCTIONS: &str = r#"site p; db() { put flags "databases = [{ engine = \"$1\" }]"; }
+        query() { put p/a.php "<?php $2 q(\"$1\");"; }"#;
+
+    let rows = [
+        (
+            r#"db mysql; query "INSERT INTO log VALUES ('', 1)""#,
+            "database [(sql_mode, )] & a.php:1: it inserts",
+        ),
+        (r#"db mysql; query "insert into log (id, a) values ('', 1)""#, "database [(sql_mode, )]"),
+        (r#"db mysql; query "INSERT INTO log (note, a) VALUES ('', 1)""#, "!sql_mode"),
+        (r#"db mysql; query "INSERT INTO log VALUES ('', 1)" //"#, "!sql_mode"),
+        (r#"db postgres; query "INSERT INTO log VALUES ('', 1)""#, "!sql_mode"),
+        (r"db mysql; put p/my.cnf '[mysqld]\nsql_mode =\n'", "database [(sql_mode, )] & my.cnf:2"),
+        ("db postgres; put p/migrations/1.sql 'CREATE EXTENSION postgis;'", "Some(postgis) & needs PostGIS"),
+        ("db postgres; put p/migrations/1.sql '-- CREATE EXTENSION postgis;'", "!postgis"),
+        (
+            r#"db postgres; put p/conf/settings.py 'ENGINE = "django.contrib.gis.db.backends.postgis"'"#,
+            "Some(postgis)",
+        ),
+    ];
+    check(&rows, |script| last_push(&format!("{FUNCTIONS}; {script}")));
 }
 
 #[test]

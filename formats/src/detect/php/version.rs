@@ -84,6 +84,8 @@ pub(crate) struct Versions {
     /// The version constraint in `composer.json`.
     pub constraint: Option<String>,
     pub constructs: Vec<Construct>,
+    /// A construct that shows beyond doubt that the code needs PHP 7.4.
+    pub proof_of_7: Option<Construct>,
 }
 
 /// Collects evidence from one file after another.
@@ -228,7 +230,15 @@ impl Evidence {
             _ => Need::Current,
         };
 
-        Versions { need, constraint: constraint.map(str::to_owned), constructs: self.constructs }
+        // PHP 7.4 gets no security updates, so a few pages that may be unused are not enough to select it.
+        let is_widespread = files_with(&own, 8) * FILES_FOR_EACH_LEFTOVER > self.files;
+        let first_page = path::join(root, "index.php");
+        let proof = own
+            .into_iter()
+            .find(|construct| construct.removed_in == 8 && (is_widespread || construct.file == first_page));
+        let proof_of_7 = if need == Need::Php74 && self.files_for_8 == 0 { proof.cloned() } else { None };
+
+        Versions { need, constraint: constraint.map(str::to_owned), constructs: self.constructs, proof_of_7 }
     }
 
     /// Records the removed functions that the package's polyfill libraries provide.

@@ -299,6 +299,10 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     args.pull.check(&prepared)?;
 
     let mut plan = Plan::new(&prepared, before)?;
+    if args.database.db_setting.iter().any(|(name, _)| name.eq_ignore_ascii_case("sql_mode")) {
+        plan.needs.lenient_sql = None;
+    }
+
     let city = app.client().await?.app_settings().await;
     // Release 0.4 refuses a request that names the package's users.
     let checks_logins = city.as_ref().is_ok_and(|city| city.checks_logins);

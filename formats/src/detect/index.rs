@@ -72,6 +72,11 @@ impl<'a> Index<'a> {
         self.source.read(file).unwrap_or_default()
     }
 
+    /// Whether a file is a compiled program or library for Linux.
+    pub fn is_elf(&self, file: &str) -> bool {
+        self.source.head(file, 4).is_some_and(|head| head.starts_with(b"\x7fELF"))
+    }
+
     pub fn reader(&self, file: &str) -> Option<Box<dyn ReadSeek>> {
         self.source.reader(file)
     }

@@ -168,6 +168,11 @@ pub fn detect(files: &dyn Files, stated: &Settings) -> Result<Detection> {
         Runtime::Php | Runtime::Static => {
             let detected = runtime::document_root(&index, runtime, &mut detection);
             let root = stated.document_root.clone().unwrap_or(detected);
+            if runtime == Runtime::Static && has_command(stated) {
+                // The command replaces Apache, so nothing serves the document root.
+                detection.findings.retain(|finding| finding.topic != Topic::DocumentRoot);
+            }
+
             htaccess::inspect(&index, &root, &mut detection);
             if runtime == Runtime::Php {
                 let written = php::inspect(&index, stated, &root, &mut detection);

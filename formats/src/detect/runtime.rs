@@ -1,11 +1,12 @@
 //! Which runtime a package needs, and what a web server serves of it.
 
+use scp_client::shell::quoted;
 use scp_model::{Text, app::Runtime};
 
 use super::{
     Detection, Topic, buildpack, has_command,
     index::{Index, depth},
-    node, python, ruby,
+    no_command, node, python, ruby,
 };
 use crate::{Error, Kind, Result, Settings, path, texts};
 
@@ -116,13 +117,34 @@ fn from_files(index: &Index<'_>, stated: &Settings, found: &mut Detection) -> Re
     candidates.retain(|candidate| Some(candidate.strength) == strongest);
 
     match &candidates[..] {
-        [] => Err(unrecognised(index)),
+        [] => for_program(index, stated, found),
         [Candidate { runtime, file, .. }] => {
             found.note(Topic::Runtime, file, texts::runtime_runtime(&runtime));
             Ok(*runtime)
         }
         [others @ .., last] => Err(ambiguous(others, last)),
     }
+}
+
+/// A package that brings its own program needs no language. It gets the smallest runtime, whose web server a command replaces.
+fn for_program(index: &Index<'_>, stated: &Settings, found: &mut Detection) -> Result<Runtime> {
+    let first_word = stated.command.as_deref().and_then(|command| command.split_whitespace().next());
+    let started = first_word.map(|word| word.trim_start_matches("./")).filter(|file| index.has(file));
+    let compiled = || {
+        index
+            .own(|file| depth(file) <= 1 && !file.contains(".so"))
+            .into_iter()
+            .find(|file| index.is_elf(file))
+    };
+    let Some(program) = started.or_else(compiled) else { return Err(unrecognised(index)) };
+
+    if !has_command(stated) {
+        let why = texts::is_program_must_listen_at_port(&program.escape_debug());
+        return Err(no_command(&why, &quoted(&format!("./{program}"))));
+    }
+
+    found.note(Topic::Runtime, program, texts::program_needs_no_language());
+    Ok(Runtime::Static)
 }
 
 /// The error for several candidates of the same strength.

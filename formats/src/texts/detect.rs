@@ -33,6 +33,8 @@ scp_model::catalogue! {
 
     package_holds_sources_browser_application(file, bundler) = "the package holds the sources of a browser application ({file} uses {bundler}), but not the built files. Run `npm install && npm run build`, and push again";
     package_has_no_node_modules() = "the package has no node_modules/, so it is built with npm";
+    is_program_must_listen_at_port(file) = "{file} is a program, which must be told to listen at $PORT";
+    program_needs_no_language() = "the program needs no language, so it runs in the smallest runtime, static";
     no_command_was_detected() = "no command was detected";
     there_neither_start_script_in(file) = "there is neither a start script in {file} nor a main file";
     state_for_example_with_command(command) = "State it, for example with --command {command}";

@@ -62,6 +62,14 @@ fn runtime_follows_the_entry_point() {
         ("go.mod | web/index.html", "Go & docker save"),
         (r#"index.html | package.json={"devDependencies":{"vite":"5"}}"#, "error & npm run build"),
         ("notes.txt", "no runtime was detected & --runtime"),
+        ("forge=\x7fELF", "error & forge is a program & --command ./forge"),
+        (
+            "forge=\x7fELF | stated=command='./forge web'",
+            "runtime = static & needs no language & !index page",
+        ),
+        ("bin/forge=\x7fELF | go.mod | stated=command='exec bin/forge'", "runtime = static"),
+        ("start.sh=#!/bin/sh | stated=command='./start.sh'", "runtime = static"),
+        ("notes.txt | stated=command='./forge'", "no runtime was detected"),
     ];
     check(&rows, outcome);
 }

@@ -524,5 +524,9 @@ pub async fn report(pushed: &Application, app: &App) -> Result<()> {
         app.out.talk(format!("It has no route. To give it one: scpctl app set {name} --default-route"));
     }
 
+    if !spec.databases.is_empty() {
+        app.out.talk(format!("If an installer asks for the database's login: scpctl app login show {name}"));
+    }
+
     app.out.data(pushed, |app| app.spec.url.iter().map(|url| format!("{url}\n")).collect())
 }

@@ -3,6 +3,7 @@
 scp_model::catalogue! {
     program_ended_with_error(program) = "{program} ended with an error";
 
+    dump_needs_extension_so_gets(extension, name) = "The dump needs the extension {extension}, so {name} gets it";
     database_on_two_servers(name) = "the database {name} is on two servers, so it takes no writes while either of them is off";
     third_server_prevents_that() = "A third server prevents that";
     before_you_switch_one_off() = "Otherwise, before you switch one off";

@@ -15,7 +15,7 @@ use std::{
 };
 
 use scp_formats::dump::{Engine, Report, postgres_program};
-use scp_model::texts::nothing_imported;
+use scp_model::{database::extensions, texts::nothing_imported};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -49,6 +49,9 @@ const MARIADB_TABLES: &str =
 const POSTGRES_TABLES: &str = "SELECT relname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
     WHERE relkind IN ('r', 'p') AND nspname !~ '^(pg_|information_schema$)'
     AND pg_class.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e')";
+/// Query for the extensions that the server has, and that only the platform can still install.
+const UNINSTALLED_EXTENSIONS: &str = "SELECT name FROM pg_available_extension_versions
+    GROUP BY name HAVING NOT bool_or(installed OR trusted OR NOT superuser) ORDER BY name";
 const MARIADB_PROGRAMS: &str = "SELECT 1 FROM information_schema.routines WHERE routine_schema = DATABASE()
     UNION SELECT 1 FROM information_schema.events WHERE event_schema = DATABASE()";
 
@@ -77,6 +80,8 @@ pub struct Load {
     pub default_owners: Vec<DefaultOwner>,
     /// Whether an earlier job has ended with [`Outcome::needed_sort_order`].
     pub has_requested_sort_order: bool,
+    /// Whether an earlier job has ended with [`Outcome::needed_extensions`].
+    pub has_requested_extensions: bool,
 }
 
 /// What the logical database had before a successful import.
@@ -99,6 +104,7 @@ impl Load {
             is_disposable: false,
             default_owners,
             has_requested_sort_order: false,
+            has_requested_extensions: false,
         }
     }
 
@@ -110,6 +116,11 @@ impl Load {
         import.check_role_is_stated(&report.roles)?;
         if let Some(order) = import.needed_sort_order(&report.region)? {
             return Ok(Outcome { needed_sort_order: Some(order), ..Outcome::default() });
+        }
+
+        let needed_extensions = import.needed_extensions(&report)?;
+        if !needed_extensions.is_empty() {
+            return Ok(Outcome { needed_extensions, ..Outcome::default() });
         }
 
         let loaded = match target.login.engine {
@@ -183,6 +194,23 @@ impl Import<'_> {
 
     fn announce(&self) {
         self.target.context.say(&format!("Importing the dump into {}.", self.target.login.title()));
+    }
+
+    /// The allowed extensions that a push has to install before its dump. A dump that will not be imported needs none.
+    fn needed_extensions(&self, report: &Report) -> Result<Vec<String>> {
+        let Self { load, target } = self;
+        if load.purpose != Purpose::Seed || load.has_requested_extensions || report.extensions.is_empty() {
+            return Ok(Vec::new());
+        }
+        if load.needs_empty_database() && !target.query(POSTGRES_TABLES)?.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let is_needed = |name: &&str| {
+            report.extensions.contains(*name) && extensions::built_in().any(|allowed| allowed == *name)
+        };
+        let uninstalled = target.query(UNINSTALLED_EXTENSIONS)?;
+        Ok(uninstalled.lines().filter(is_needed).map(str::to_owned).collect())
     }
 
     fn load_postgres(&self, report: &Report) -> Result<Loaded> {

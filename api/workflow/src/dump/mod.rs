@@ -201,10 +201,28 @@ async fn run_load(login: &Login, mut load: Load, host: &dyn Host) -> Result<Outc
         outcome = run_while_reachable(job(&load), login, &load.dump.file, host).await?;
     }
 
+    if !outcome.needed_extensions.is_empty() {
+        install_extensions(login, &outcome.needed_extensions, host).await?;
+        load.has_requested_extensions = true;
+        outcome = run_while_reachable(job(&load), login, &load.dump.file, host).await?;
+    }
+
     if load.purpose != Purpose::Restore {
         region::adopt_time_zone(login, &outcome.region, host).await?;
     }
     Ok(outcome)
+}
+
+async fn install_extensions(login: &Login, extensions: &[String], host: &dyn Host) -> Result<()> {
+    let client = host.client().await?;
+    for extension in extensions {
+        host.say(crate::texts::dump_needs_extension_so_gets(extension, &login.name).period().into());
+        let change = DatabaseChange { extension: Some(extension.clone()), ..DatabaseChange::default() };
+        client.change_resource::<Database>(&login.id, None, &change).await?;
+        crate::wait::database(host, client, &login.id).await?;
+    }
+
+    Ok(())
 }
 
 pub async fn export(request: &DumpExport, host: &dyn Host) -> Result<Outcome> {

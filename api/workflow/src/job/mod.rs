@@ -43,6 +43,9 @@ pub struct Outcome {
     pub region: dump::DumpRegion,
     /// The job has imported nothing, because the logical database should get this sort order first.
     pub needed_sort_order: Option<String>,
+    /// The job has imported nothing, because the database should get these extensions first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub needed_extensions: Vec<String>,
 }
 
 pub trait Input: Read + Seek + Send {}

@@ -139,7 +139,7 @@ pub struct ProbeResult {
     /// The next step; empty if the service works.
     #[serde(default)]
     pub remedy: String,
-    /// The service itself answers, so any fault is on the way to it or in some of its pages.
+    /// The service itself answers, so any fault is on the way to it, in some of its pages, or a full share.
     #[serde(default)]
     pub answers: bool,
 }

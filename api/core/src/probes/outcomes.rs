@@ -205,12 +205,14 @@ impl Outcomes {
 
 fn share_finding(state: &State, id: ResourceId, usage: &ShareUsage) -> Finding {
     let volume_mib = usage.volume_bytes >> 20;
-    if usage.total_bytes.saturating_sub(usage.used_bytes) < FREE_BYTES_MIN {
+
+    // The enlargement comes first, because the wait of a resize would end at the verdict that the share is full.
+    if state.spec_of::<Volume>(id).is_some_and(|volume| (volume.size_mib << 20) > usage.volume_bytes) {
+        Finding::Pending(Cause::Check(texts::file_system_being_enlarged().into()))
+    } else if usage.total_bytes.saturating_sub(usage.used_bytes) < FREE_BYTES_MIN {
         Finding::Failed(Cause::ShareFull { volume_mib })
     } else if usage.used_inodes >= usage.total_inodes {
         Finding::Failed(Cause::NoInode { volume_mib })
-    } else if state.spec_of::<Volume>(id).is_some_and(|volume| (volume.size_mib << 20) > usage.volume_bytes) {
-        Finding::Pending(Cause::Check(texts::file_system_being_enlarged().into()))
     } else {
         Finding::Passed
     }

@@ -201,6 +201,14 @@ impl Cause {
         }
     }
 
+    /// Whether the service is a share without space or inodes, or depends on one.
+    pub(super) fn is_full_share(&self) -> bool {
+        match self {
+            Self::Dependency { cause, .. } => cause.is_full_share(),
+            other => matches!(other, Self::ShareFull { .. } | Self::NoInode { .. }),
+        }
+    }
+
     /// Whether the cause concerns only the city's servers, so that it reveals nothing about a project.
     pub const fn is_of_city(&self) -> bool {
         matches!(

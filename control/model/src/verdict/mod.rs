@@ -151,7 +151,9 @@ impl Evidence {
             .any(|dependency| matches!(dependency.verdict.cause, Some(Cause::Planned(..))));
 
         let mut own: Vec<Problem> = self.checks.iter().filter_map(|check| self.problem_of(check)).collect();
-        let answers = problems.is_empty() && own.iter().all(|problem| problem.cause == Cause::Maintenance);
+        // A full share answers, and so does an application that passes its checks on one. Waiting does not free any space.
+        let answers = problems.iter().all(|problem| problem.cause.is_full_share())
+            && own.iter().all(|problem| problem.cause == Cause::Maintenance || problem.cause.is_full_share());
         let is_in_maintenance = own.iter().any(|problem| problem.cause == Cause::Maintenance);
 
         own.extend(self.ways.iter().filter_map(|ways| self.problem_of_ways(ways)));

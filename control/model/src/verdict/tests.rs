@@ -65,6 +65,18 @@ fn a_cause_is_reported_instead_of_its_effect() {
 }
 
 #[test]
+fn nobody_waits_for_an_application_that_only_lacks_space_on_its_share() {
+    for cause in [Cause::ShareFull { volume_mib: 64 }, Cause::NoInode { volume_mib: 64 }] {
+        let share = with_checks(vec![Finding::Failed(cause)]);
+        assert!(share.verdict().answers);
+
+        let verdict = needing(&share, with_checks(vec![Finding::Passed])).verdict();
+        assert_eq!((verdict.state, verdict.answers), (ServiceState::Down, true));
+        assert!(!needing(&share, with_checks(vec![Finding::Failed(refused())])).verdict().answers);
+    }
+}
+
+#[test]
 fn failing_requests_degrade_a_service_that_passes_its_checks() {
     let evidence = Evidence { traffic: traffic(500), ..with_checks(vec![Finding::Passed]) };
     let expected = "20 of its last 20 requests have failed: GET /news returns 500";

@@ -62,6 +62,7 @@ mod roles;
 mod second_use_vms;
 mod services;
 mod sessions;
+mod share_growth;
 mod shares;
 mod status;
 mod tenancy;

@@ -47,6 +47,9 @@ pub struct AppPush {
     pub shares: BTreeSet<String>,
     /// The size of the application's own share.
     pub share_size_mib: Option<u64>,
+    /// A new share grows by itself from `share_size_mib`, as one without a size does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub share_grows: bool,
     /// Whether to use an existing share or database that has the name of one that the push would create. With
     /// `false`, the new one gets another name. When absent, such a push is refused.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -225,7 +228,8 @@ async fn release(
     for database in &push.databases {
         create_database(&owner, &database.wanted(), host).await?;
     }
-    for share in create_shares(&owner, push.shares.clone(), push.share_size_mib, host).await? {
+    let size = if push.share_grows { ShareSize::Initial } else { ShareSize::Fixed };
+    for share in create_shares(&owner, push.shares.clone(), push.share_size_mib.map(size), host).await? {
         claims::mark_unfinished::<Volume>(&share, owner.name, host).await?;
     }
 
@@ -471,14 +475,27 @@ pub async fn warn_of_two_servers(database: &Resource<Database>, host: &dyn Host)
     Ok(())
 }
 
-/// Creates the shares that do not exist, and grows the application's own share to `size_mib`. Returns the
+/// The size of an application's own share, in MiB.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShareSize {
+    /// A new share grows from this size by itself.
+    Initial(u64),
+    Fixed(u64),
+}
+
+/// Creates the shares that do not exist, and enlarges the application's own share to `size`. Returns the
 /// ids of the new shares.
 pub async fn create_shares(
     owner: &Owner<'_>,
     names: BTreeSet<String>,
-    size_mib: Option<u64>,
+    size: Option<ShareSize>,
     host: &dyn Host,
 ) -> Result<Vec<String>> {
+    let size_mib = match size {
+        Some(ShareSize::Initial(mib) | ShareSize::Fixed(mib)) => Some(mib),
+        None => None,
+    };
+
     let client = host.client().await?;
     let project = owner.project.as_deref();
     let mut created = Vec::new();
@@ -487,8 +504,16 @@ pub async fn create_shares(
         match owner.share_step(name, existing.as_ref().map(|existing| &existing.spec), size_mib) {
             ShareStep::Create(order) => {
                 let query = v1::CapacityQuery { project: owner.project.clone(), ..Default::default() };
-                let private = *name == owner.share && client.check_app_capacity(&query).await?.private_shares;
-                let made = client.create_resource::<Volume>(&v1::VolumeCreate { private, ..order }).await?;
+                let is_upgraded = client.check_app_capacity(&query).await?.private_shares;
+                let is_own = *name == owner.share;
+                let is_fixed = is_own && matches!(size, Some(ShareSize::Fixed(_)));
+                let order = v1::VolumeCreate {
+                    private: is_upgraded && is_own,
+                    grows: is_upgraded && !is_fixed,
+                    ..order
+                };
+
+                let made = client.create_resource::<Volume>(&order).await?;
                 host.say(format!("Created the share {name} ({}).", mib(made.spec.size_mib)));
                 warn_if_unplaceable::<Volume>(&made.id, host).await?;
                 created.push(made.id);

@@ -150,6 +150,14 @@ fn a_push_denies_private_files_and_keeps_what_was_stated() {
     play(&Options { count: 1, libvirt: true }, &["pushes"]);
 }
 
+/// Runs only with the slow tests.
+#[test]
+fn a_push_to_a_full_share_ends_and_a_share_grows_by_itself() {
+    if is_slow() {
+        play(&Options { count: 1, libvirt: true }, &["growth"]);
+    }
+}
+
 #[test]
 fn the_first_line_of_status_and_wait_follow_real_requests() {
     play(&Options { count: 1, libvirt: true }, &["first-line"]);

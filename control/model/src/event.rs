@@ -343,6 +343,10 @@ pub enum EventKind {
     RecoveryCodeUsed,
     /// The subject is no longer quiet.
     Activated,
+    /// The share ran short of space or inodes, and was enlarged to this size.
+    ShareGrown {
+        size_mib: u64,
+    },
 }
 
 impl EventKind {

@@ -321,6 +321,7 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::StepDatabase(it) => resource(Kind::Database, it.database),
         Command::ChangeResource(it) => resource(it.spec.kind(), it.id),
         Command::DeleteResource(it) => Subject::Resource(it.key),
+        Command::GrowShare(grow) => resource(Kind::Volume, grow.volume),
         Command::AssignReplica(AssignReplica { volume, .. })
         | Command::AcceptReplica(AcceptReplica { volume, .. })
         | Command::ServeShare(ServeShare { volume, .. }) => resource(Kind::Volume, *volume),

@@ -67,6 +67,7 @@ mod retired_ids;
 pub mod roots;
 mod saved;
 mod secrets;
+pub mod share_growth;
 pub mod snapshot;
 mod stored;
 mod tags;

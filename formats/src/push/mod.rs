@@ -201,6 +201,11 @@ impl Plan {
         }
     }
 
+    /// Whether [`Self::share_size_mib`] is only an estimate, from which the share grows. Release 0.4 refuses to be told so.
+    pub fn share_grows(&self, owner: &Owner<'_>) -> bool {
+        self.settings.share_size_mib.is_none() && owner.city.private_shares
+    }
+
     /// The capacity that a new application needs apart from its databases. An existing application needs more
     /// only for larger instances.
     pub fn demand(&self, name: &str, before: Option<&v1::App>) -> v1::CapacityQuery {

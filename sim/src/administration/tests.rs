@@ -32,6 +32,8 @@ played! {
         CorrectTime RemoveNode SetDormant StepApp DeleteArchive ServeShare MoveRouterAddress HoldEvacuation;
     // Not simulated. The state's golden tests cover this command, as does the CLI test table `apps` on real servers.
     logins: NoteLogins;
+    // Not simulated. The API's tests cover this command, as does the CLI test table `growth` on real servers.
+    growth: GrowShare;
     // The simulation in `scp-keys` covers these commands, with the real cryptography.
     keys: SetRecoveryKey DealSecret AddProjectKey;
     // Not simulated. The state's golden tests cover these commands, as does the CLI test table `erasure` on real servers.

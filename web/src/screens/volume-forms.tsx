@@ -38,6 +38,7 @@ export function create(place: Place, label: string) {
       name: nameField(),
       project: projectField(),
       size: sizeField(t("Size"), share ? 1024 : 10_240, "size_mib"),
+      grows: share && { ...checkboxField(t("Grows by itself")), initial: "on" },
       vm: !share && orNone(objectField(t("Attach to a VM"), "/v1/vms")),
       network: share && orNone(objectField(t("Network"), "/v1/networks"), t("Default")),
       image: !share && advanced(orNone(imageField())),
@@ -50,6 +51,7 @@ export function create(place: Place, label: string) {
         it.name,
         "--size",
         size(gibToMib(it.size)),
+        !!it.grows && "--grow",
         option("--vm", it.vm),
         option("--network", it.network),
         option("--from-image", it.image),
@@ -62,6 +64,7 @@ export function create(place: Place, label: string) {
         project,
         share,
         size_mib: gibToMib(it.size),
+        grows: !!it.grows || undefined,
         replicas: Number(it.replicas),
         vm: it.vm || undefined,
         image: it.image || undefined,
@@ -223,11 +226,23 @@ function reach(volume: Volume) {
   }));
 }
 
+function growth(volume: Volume) {
+  if (!volume.share) return undefined;
+  const grows = !!volume.share.grows;
+  const label = grows ? t("Fix its size") : t("Let it grow by itself");
+  return action(label, () => ({
+    title: `${label}: ${volume.name}`,
+    command: () => on("share set", volume, grows ? "--fixed" : "--grow"),
+    requests: () => change(volume, { grows: !grows }),
+  }));
+}
+
 export function actions(volume: Volume) {
   if (!may.change(volume)) return [];
   return [
     attachment(volume),
     resizeVolume(volume),
+    growth(volume),
     reach(volume),
     takeSnapshot(volume),
     changeReplicas(volume),

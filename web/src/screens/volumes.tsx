@@ -118,6 +118,7 @@ const both: Omit<Kind<Volume>, keyof Place | "title" | "about" | "columns"> = {
   ],
   facts: (it) => [
     [t("Size"), mib(it.size_mib)],
+    !!it.share && [t("Grows by itself"), it.share.grows ? t("Yes") : t("No")],
     !!it.snapshots_mib && [t("Snapshots"), mib(it.snapshots_mib)],
     !!it.share && [t("Network"), <Link to="networks" item={it.share.network} />],
     !!it.iops_limit && ["IOPS", `≤ ${it.iops_limit}`],

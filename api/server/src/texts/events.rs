@@ -49,6 +49,7 @@ scp_model::catalogue! {
     event_resized_to_effective_at_next(subject, flavor) = "{subject} was resized to {flavor}, effective at its next start";
     event_has_new_labels(subject) = "{subject} has new labels";
     event_was_activated(subject) = "{subject} was activated";
+    event_share_grew(subject, size_mib) = "{subject} was filling up, and grew to {size_mib} MiB";
     event_had_time_set_back_which(subject) = "{subject} had its time set back, which was ahead of its servers' clocks";
     event_has_new_rules_for_data(subject) = "{subject} has new rules for its data, which are in force";
     event_gets_new_rules_for_data(subject) = "{subject} gets new rules for its data, which is moved first";

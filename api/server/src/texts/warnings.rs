@@ -263,6 +263,9 @@ scp_model::catalogue! {
     could_not_be_checked(what, detail) = "{what} could not be checked: {detail}";
     fix_any_warning_about_their() = "Fix any warning about their servers, then check again";
     share_uses_inodes_one_for(name, percent) = "share {name} uses {percent} % of its inodes (one for each file)";
+    share_let_grow(command) = "Let it grow by itself ({command}), or enlarge it";
+    share_growth_needs_quota() = "The project's disk quota keeps it from growing. An administrator can raise the quota";
+    share_growth_needs_disk(server) = "It does not grow by itself into the last free space of {server}. Free space there (scpctl storage list), or enlarge it";
 
     disks_vms_on_server_only() = "disks of VMs are on this server only, until another one joins";
 

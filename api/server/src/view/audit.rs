@@ -364,6 +364,7 @@ fn verb(command: &Command) -> &'static str {
         Command::CancelTask(_) => "cancel task of",
         Command::NoteLogins(_) => "record database logins of",
         Command::ServeShare(_) => "place server of",
+        Command::GrowShare(_) => "enlarge",
         Command::MoveRouterAddress(_) => "move router address of",
         Command::ChangeDirectory(change) => {
             if change.entry.is_none() {

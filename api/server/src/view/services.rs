@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use scp_api_core::{
     probes::{Checked, Service},
     texts as core_texts,
-    view::{Names, verdict},
+    view::{Names, node_reference, verdict},
 };
 use scp_backend::probe::ShareUsage;
 use scp_model::{
-    Text, texts as terms,
+    Level, Text, texts as terms,
     verdict::{Concern, ServiceKind, ServiceState},
 };
+use scp_state::{State, share_growth::GrowthObstacle};
 
 use super::{
     namesakes::Naming,
@@ -91,14 +92,14 @@ fn of_each_project<'a>(services: impl Iterator<Item = &'a Checked>) -> impl Iter
 }
 
 /// Adds a warning for each service whose clients are not served.
-pub(super) fn warn(services: &[Checked], names: Naming<'_>, out: &mut Warnings) {
+pub(super) fn warn(state: &State, services: &[Checked], names: Naming<'_>, out: &mut Warnings) {
     // Warn of full shares first, because the remedy for a full share also fixes the services that are down because of it.
     let is_filling = |checked: &&Checked| {
         let (space, inodes) = checked.usage.as_ref().map(percentages).unwrap_or_default();
         space.max(inodes) >= NEARLY_FULL_PERCENT
     };
     for checked in of_each_project(services.iter().filter(is_filling)) {
-        warn_of_usage(&checked.service, &checked.usage.unwrap_or_default(), names, out);
+        warn_of_usage(state, &checked.service, &checked.usage.unwrap_or_default(), names, out);
     }
 
     let failing = services.iter().filter(|checked| checked.verdict.state < ServiceState::Unchecked);
@@ -191,7 +192,7 @@ fn percentages(usage: &ShareUsage) -> (u64, u64) {
     (percent(usage.used_bytes, usage.total_bytes), percent(usage.used_inodes, usage.total_inodes))
 }
 
-fn warn_of_usage(share: &Service, usage: &ShareUsage, names: Naming<'_>, out: &mut Warnings) {
+fn warn_of_usage(state: &State, share: &Service, usage: &ShareUsage, names: Naming<'_>, out: &mut Warnings) {
     let id = &share.id;
     let name = names.of(&share.name, id);
     let (space, inodes) = percentages(usage);
@@ -201,7 +202,19 @@ fn warn_of_usage(share: &Service, usage: &ShareUsage, names: Naming<'_>, out: &m
         terms::share_uses_space(&name, &space)
     };
 
-    let remedy = core_texts::enlarge()
-        .colon(&format!("scpctl share resize {id} {}MiB", 2 * (usage.volume_bytes >> 20)));
+    let resize = format!("scpctl share resize {id} {}MiB", 2 * (usage.volume_bytes >> 20));
+    let obstacle = id.parse().ok().and_then(|id| state.grown_size_mib(id).err());
+    let remedy = match obstacle {
+        Some(GrowthObstacle::Fixed) if state.level >= Level::FIFTH => {
+            texts::share_let_grow(&format!("scpctl share set {id} --grow")).colon(&resize)
+        }
+        Some(GrowthObstacle::Quota { project, needed_mib }) => texts::share_growth_needs_quota()
+            .colon(&format!("scpctl project quota {project} --disk {needed_mib}MiB")),
+        Some(GrowthObstacle::Disk(node)) => {
+            let server = node_reference(state, node).name;
+            texts::share_growth_needs_disk(&server).colon(&resize)
+        }
+        Some(GrowthObstacle::Fixed | GrowthObstacle::Busy) | None => core_texts::enlarge().colon(&resize),
+    };
     out.add("share_fills_up", message, remedy).about(id).of_project(share.project);
 }

@@ -1,6 +1,6 @@
 //! `scpctl share`: volumes whose file system the platform serves by NFS.
 
-use scp_client::v1::{Resource, ResourceKind, Volume, VolumeChange, VolumeCreate};
+use scp_client::v1::{CapacityQuery, Resource, ResourceKind, Volume, VolumeChange, VolumeCreate};
 
 use super::{Protection, Shown, Verb, copies, name as name_of, names, run as run_verb, show, volume};
 use crate::{
@@ -37,6 +37,18 @@ pub enum Command {
         /// Its new size, for example 40GiB
         #[arg(value_parser = quantity::disk)]
         size: quantity::Disk,
+    },
+    /// Let a share grow by itself, or fix its size
+    #[command(group = clap::ArgGroup::new("growth").required(true))]
+    Set {
+        /// Name or id of the share
+        share: String,
+        /// Enlarge it when it runs short of space or inodes, within the project's quota
+        #[arg(long, group = "growth")]
+        grow: bool,
+        /// Keep its size until somebody resizes it
+        #[arg(long, group = "growth")]
+        fixed: bool,
     },
     /// Let all VMs and instances of its network read and write it
     Open {
@@ -77,9 +89,12 @@ pub enum Command {
 pub struct Create {
     /// Its name
     name: String,
-    /// How large it is [default: 1GiB, or as large as what it is made from]
+    /// Its fixed size [default: 1GiB, or as large as what it is made from, and growing]
     #[arg(long, value_name = "SIZE", value_parser = quantity::disk)]
     size: Option<quantity::Disk>,
+    /// Let it grow by itself from --size
+    #[arg(long)]
+    grow: bool,
     /// Number of replicas, each on another server [default: 2]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
     replicas: Option<u8>,
@@ -133,7 +148,7 @@ impl Shown for Share {
 }
 
 /// The rows that `show` prints for a volume that is a share.
-pub fn details(volume: &Volume, share: &scp_client::v1::Share) -> [(&'static str, String); 6] {
+pub fn details(volume: &Volume, share: &scp_client::v1::Share) -> [(&'static str, String); 7] {
     let address = share.address.as_ref().unwrap_or(&share.dns_name);
     let name = share.dns_name.rsplit_once(".share.").map_or("NAME", |(name, _)| name);
     let in_vm = match share.private {
@@ -142,6 +157,7 @@ pub fn details(volume: &Volume, share: &scp_client::v1::Share) -> [(&'static str
     };
 
     [
+        ("grows by itself", super::yes_no(share.grows)),
         ("share served on", name_of(volume.written_on.as_ref())),
         ("apps", names(&share.apps)),
         ("mounted in VMs", names(&share.vms)),
@@ -174,6 +190,7 @@ impl Command {
             Self::Any(Verb::Show { name: share })
             | Self::Protection(Protection::Protect { name: share } | Protection::Unprotect { name: share })
             | Self::Resize { share, .. }
+            | Self::Set { share, .. }
             | Self::Open { share }
             | Self::Close { share }
             | Self::Snapshot { share, .. }
@@ -196,6 +213,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 VolumeChange { size_mib: Some(size.mib_with_warning(app.out)), ..VolumeChange::default() };
             super::change::<Share>(app, share, &change).await?;
             volume::wait_until_served(app, share).await
+        }
+        Command::Set { share, grow, fixed } => {
+            let change = VolumeChange { grows: Some(*grow && !*fixed), ..VolumeChange::default() };
+            super::change::<Share>(app, share, &change).await
         }
         Command::Open { share } | Command::Close { share } => {
             let private = Some(matches!(command, Command::Close { .. }));
@@ -220,6 +241,11 @@ async fn create(args: &Create, app: &App) -> Result<()> {
     let client = app.client().await?;
     let name = &args.name;
     let size_mib = args.size.map(|size| size.mib_with_warning(app.out));
+
+    // Shares grow only once all servers have release 0.5.
+    let query = CapacityQuery { project: app.project(), ..CapacityQuery::default() };
+    let grows = args.grow || size_mib.is_none() && client.check_app_capacity(&query).await?.private_shares;
+
     let mut made: Resource<Volume> = if args.from_volume.as_ref() == Some(name) {
         if args.network.is_some() || args.protect || args.unencrypted {
             return Err(CliError::usage(
@@ -227,7 +253,13 @@ async fn create(args: &Create, app: &App) -> Result<()> {
             )
             .remedy("leave them out, or give the share another name"));
         }
-        let change = VolumeChange { share: true, size_mib, replicas: args.replicas, ..Default::default() };
+        let change = VolumeChange {
+            share: true,
+            grows: grows.then_some(true),
+            size_mib,
+            replicas: args.replicas,
+            ..Default::default()
+        };
         client.change_resource(name, app.within(name).as_deref(), &change).await?
     } else {
         let is_blank = args.from_volume.is_none() && args.from_image.is_none();
@@ -239,6 +271,7 @@ async fn create(args: &Create, app: &App) -> Result<()> {
             image: args.from_image.clone(),
             replicas: args.replicas,
             share: true,
+            grows,
             network: args.network.clone(),
             encrypted: args.unencrypted.then_some(false),
             ..VolumeCreate::default()

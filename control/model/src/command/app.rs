@@ -130,6 +130,15 @@ pub struct ServeShare {
     pub basis: u64,
 }
 
+/// Enlarges a share that its server `node` has found short of space or inodes. The state chooses the new size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrowShare {
+    pub volume: ResourceId,
+    pub node: NodeId,
+    /// The size at which the usage was measured. At any other size, the command is refused as stale.
+    pub from_mib: u64,
+}
+
 /// Moves the router's floating IP to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveRouterAddress {

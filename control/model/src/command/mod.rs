@@ -202,6 +202,7 @@ commands! {
         Activate(Activate) = 248,
         ResumeApiToken(ResumeApiToken) = 249,
         NoteApprovalMail(NoteApprovalMail) = 250,
+        GrowShare(GrowShare) = 252,
         SwitchData(Box<SwitchData>) = 253,
     }
 }

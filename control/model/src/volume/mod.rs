@@ -97,6 +97,9 @@ pub struct Share {
     /// Only the applications that use the share reach it. Its address stays reserved.
     #[serde(default, with = "Since::<5>")]
     pub is_private: bool,
+    /// The share is enlarged when it runs short of space or inodes.
+    #[serde(default, with = "Since::<5>")]
+    pub grows: bool,
 }
 
 impl Share {

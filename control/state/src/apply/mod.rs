@@ -294,7 +294,7 @@ fn effect(command: &Command) -> &dyn Effect {
         AllowDatabaseExtension CorrectTime SetDataClass SetLegalBasis RemoveDisk RevokeApiToken ResumeApiToken
         RecordApiTokenUse ApproveJoin SetJoinApproval RevertVm AcceptReplica MoveToTrash
         RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
-        Activate CancelTask ServeShare MoveRouterAddress EndSession SetTotp UseSecondFactor;
+        Activate CancelTask ServeShare GrowShare MoveRouterAddress EndSession SetTotp UseSecondFactor;
         boxed:
         RequestApproval ChangeVault ReportVault ChangeTarget ReportTarget
         DealSecret SealSecrets ReplaceAuthority StepDatabase ChangeOperation

@@ -100,6 +100,7 @@ fn speaker(command: &Command) -> Speaker {
         | Command::EraseProject(_) => Speaker::Owner,
         Command::RecordAttempt(_) | Command::CountersignAudit(_) => Speaker::Owner,
         Command::UpdateNode(update) => Speaker::Node(update.node),
+        Command::GrowShare(grow) => Speaker::Node(grow.node),
         Command::SetNodeSchedulable(set) => Speaker::Node(set.node),
         Command::DrainNode(drain) => Speaker::Node(drain.node),
         Command::RemoveNode(remove) => Speaker::Node(remove.node),

@@ -275,6 +275,7 @@ fn settings(state: &State, command: &Command) -> Option<AuditSettings> {
         | Command::RevertVm(_)
         | Command::AcceptReplica(_)
         | Command::ServeShare(_)
+        | Command::GrowShare(_)
         | Command::MoveRouterAddress(_)
         | Command::EndSession(_)
         | Command::RegisterImage(_)

@@ -260,7 +260,7 @@ fn private_front(state: &State, front: PrivateFront) -> Result<PrivateFront, Rej
 
     let address = share_address(
         state,
-        Share { network: Some(front.network), address: front.address, is_private: false },
+        Share { network: Some(front.network), address: front.address, ..Share::default() },
     )?
     .address;
 

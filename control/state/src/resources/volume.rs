@@ -145,7 +145,8 @@ const SHARE_MIB_MIN: u64 = 64;
 fn share(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<Option<Share>, Rejection> {
     let before = draft.own::<Volume>();
     let Some(share) = before.and_then(|before| before.share).or(asked.share) else { return Ok(None) };
-    let share = Share { is_private: asked.share.unwrap_or(share).is_private, ..share };
+    let Share { is_private, grows, .. } = asked.share.unwrap_or(share);
+    let share = Share { is_private, grows, ..share };
 
     if asked.vm.is_some() {
         return Err(invalid(

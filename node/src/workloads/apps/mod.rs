@@ -7,6 +7,7 @@
 //! | `router` | gives the router its configuration, and certificates of the city's CA |
 //! | `staff` | checks the logins of staff-only sites for the router |
 //! | `shares` | serves the shares whose heads are here, and keeps those mounted that instances need |
+//! | `share_growth` | has those of them enlarged that run short of space or inodes |
 //! | `iscsi` | runs the iSCSI targets of the exported volumes whose heads are here |
 //! | `logins` | finds the database logins that instances state, and records those that are refused |
 //! | `mail` | delivers the mail queue |
@@ -30,6 +31,7 @@ mod mail_replicas;
 mod probes;
 mod roots;
 mod router;
+mod share_growth;
 mod shares;
 mod staff;
 mod standby;
@@ -181,6 +183,8 @@ impl Applications {
 
         let shares = shares::ShareProcesses::new(self.clone(), proposer, fresh.clone());
         core.start_service(core.power.pausing(shares));
+        let share_growth = share_growth::ShareGrowth { apps: self.clone(), proposer: proposer.clone() };
+        core.start_service(core.power.pausing(share_growth));
         let iscsi = iscsi::IscsiProcesses::new(self.clone(), proposer, fresh.clone());
         core.start_service(core.power.pausing(iscsi));
 

@@ -95,6 +95,13 @@ export const texts = {
     "Επιλέξτε ένα μόνο πακέτο. Το dump ζητείται στο επόμενο βήμα.",
   ],
   Command: ["Comando", "Comando", "Εντολή"],
+  "Grows by itself": ["Cresce automaticamente", "Crece automáticamente", "Μεγαλώνει αυτόματα"],
+  "Let it grow by itself": [
+    "Deixar crescer automaticamente",
+    "Dejar que crezca automáticamente",
+    "Αυτόματη αύξηση μεγέθους",
+  ],
+  "Fix its size": ["Fixar o tamanho", "Fijar el tamaño", "Σταθερό μέγεθος"],
   "Close to the network": ["Fechar à rede", "Cerrar a la red", "Κλείσιμο προς το δίκτυο"],
   "Connect a database": ["Ligar uma base de dados", "Conectar una base de datos", "Σύνδεση βάσης δεδομένων"],
   "Cron jobs": ["Tarefas cron", "Tareas cron", "Εργασίες cron"],

@@ -40,7 +40,7 @@ pub struct AppCapacity {
     /// Always true. Without it, `scpctl` 0.4 would push applications that discard what they write.
     #[serde(default)]
     pub persistent: bool,
-    /// The city can create private shares: all servers have release 0.5.
+    /// The city can create shares that are private or grow: all servers have release 0.5.
     #[serde(default)]
     pub private_shares: bool,
 }

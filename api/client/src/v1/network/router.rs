@@ -365,6 +365,9 @@ pub struct Share {
     /// Only the applications that use the share reach it; VMs and other instances do not.
     #[serde(default)]
     pub private: bool,
+    /// The share grows by itself when it runs short of space or inodes.
+    #[serde(default)]
+    pub grows: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_app: Option<LastApp>,
 }

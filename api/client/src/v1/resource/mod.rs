@@ -446,6 +446,9 @@ pub struct VolumeCreate {
     /// Only the applications that use the share reach it; VMs and other instances do not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub private: bool,
+    /// The share grows by itself when it runs short of space or inodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub grows: bool,
     /// Id or name of the network in which VMs mount a share; the project's own when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
@@ -493,6 +496,9 @@ pub struct VolumeChange {
     /// Closes a share to the VMs and instances of its network, or opens it to all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub private: Option<bool>,
+    /// Lets a share grow by itself, or fixes its size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grows: Option<bool>,
     /// Encrypts the volume, one replica at a time, and copies the data of its image into it. This cannot be
     /// undone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

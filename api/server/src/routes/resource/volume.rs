@@ -162,9 +162,13 @@ impl Served for Volume {
         let reverts = self.reverts + u64::from(body.revert && image == self.image);
         let share = self.share.or(body.share.then(Share::default));
         invalid.check(body.private.is_none() || share.is_some(), "private", "is for shares");
+        invalid.check(body.grows.is_none() || share.is_some(), "grows", "is for shares");
 
-        let share =
-            share.map(|share| Share { is_private: body.private.unwrap_or(share.is_private), ..share });
+        let share = share.map(|share| Share {
+            is_private: body.private.unwrap_or(share.is_private),
+            grows: body.grows.unwrap_or(share.grows),
+            ..share
+        });
         let is_encrypted = self.is_encrypted || body.encrypt;
         let checks = self.checks + u64::from(body.check);
 
@@ -266,6 +270,7 @@ fn share_view(state: &State, resource: &Resource, share: Share) -> v1::Share {
         apps: apps.map(|app| reference(state, Kind::App, app.id)).collect(),
         vms: Vec::new(),
         private: share.is_private,
+        grows: share.grows,
         last_app: last_app(state, resource),
     }
 }
@@ -296,6 +301,7 @@ impl Made for Volume {
         };
         invalid.check(network.is_none() || body.share, "network", "is for shares");
         invalid.check(!body.private || body.share, "private", "is for shares");
+        invalid.check(!body.grows || body.share, "grows", "is for shares");
 
         let has_server = !body.share || look.state.nodes.values().any(|node| node.app_support.serves_shares);
         let why = "no server can serve one. On each that is to: apt-get install nfs-ganesha nfs-ganesha-vfs rpcbind";
@@ -315,7 +321,12 @@ impl Made for Volume {
             reverts: 0,
             checks: 0,
             limits: Default::default(),
-            share: body.share.then_some(Share { network, address: None, is_private: body.private }),
+            share: body.share.then_some(Share {
+                network,
+                address: None,
+                is_private: body.private,
+                grows: body.grows,
+            }),
             is_encrypted: body.encrypted.unwrap_or(look.state.keys.is_enabled()),
             flattening: Flattening::Off,
         }))

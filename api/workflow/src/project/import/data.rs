@@ -146,6 +146,7 @@ impl Import<'_> {
             replicas: Some(source.spec.wanted_replicas),
             share: true,
             private: source.spec.share.as_ref().is_some_and(|share| share.private),
+            grows: source.spec.share.as_ref().is_some_and(|share| share.grows),
             network: self.network_of(source.spec.share.as_ref().and_then(|share| share.network.as_ref())),
             ..Default::default()
         };

@@ -9,6 +9,7 @@ use std::{
 use scp_client::v1::AppChange;
 use scp_formats::push::persistent_share_mib;
 use scp_model::app::persistence::{CHANGES_FILE, DIRECTORY, FileChange};
+use scp_workflow::push::ShareSize;
 
 use super::{
     super::show,
@@ -274,9 +275,9 @@ async fn convert(args: &ModeArgs, app: &App) -> Result<()> {
             terminal::confirm(&question, args.yes)?;
 
             let owner = scp_workflow::push::share_owner(&application, app).await?;
-            let size_mib = args.share_size.unwrap_or(persistent_share_mib(&spec.program, 0, 0));
-            scp_workflow::push::create_shares(&owner, [owner.own_share()].into(), Some(size_mib), app)
-                .await?;
+            let estimate = ShareSize::Initial(persistent_share_mib(&spec.program, 0, 0));
+            let size = args.share_size.map_or(estimate, ShareSize::Fixed);
+            scp_workflow::push::create_shares(&owner, [owner.own_share()].into(), Some(size), app).await?;
             owner.own_share()
         }
         (Mode::Disposable, Some(share)) => {

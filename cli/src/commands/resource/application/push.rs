@@ -88,7 +88,7 @@ pub struct Args {
     /// A directory that all instances share, such as uploads; '' for none; a new application then keeps no other files
     #[arg(long, value_name = "DIR")]
     shared: Vec<String>,
-    /// Size of the share that holds the application's files [default: 1GiB, or more for a large package]
+    /// Fixed size of the share that holds the application's files [default: 1GiB, or more for a large package, and growing]
     #[arg(long, value_name = "SIZE", value_parser = quantity::mib)]
     share_size: Option<u64>,
     /// The URL path below which it is served
@@ -329,6 +329,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let plan = settle_files(plan, &owner, before, app);
     let shares = plan.shares(&owner, before);
     let share_size_mib = plan.share_size_mib();
+    let share_grows = plan.share_grows(&owner);
     let package = pack(prepared).await?;
 
     let change = AppChange {
@@ -339,7 +340,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     };
 
     let take_over = args.namesakes.take_over;
-    let push = AppPush { databases, shares, share_size_mib, take_over, ..AppPush::new(owner, change) };
+    let push =
+        AppPush { databases, shares, share_size_mib, share_grows, take_over, ..AppPush::new(owner, change) };
     let pushed = submit(push, package.path(), app).await?;
     let pushed = if args.no_wait { pushed } else { rollout::follow(pushed, app).await? };
     report(&pushed, app).await

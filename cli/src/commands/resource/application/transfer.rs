@@ -351,6 +351,7 @@ impl Target {
             }
             stated => stated,
         };
+        let share_grows = self.share_size.is_none() && owner.city.private_shares;
 
         let mut cron = blueprint.cron;
         cron.retain(|job, _| before.is_none_or(|before| !before.cron.contains_key(job)));
@@ -378,7 +379,14 @@ impl Target {
         };
 
         let take_over = self.namesakes.take_over;
-        let request = AppPush { databases, shares, share_size_mib, take_over, ..AppPush::new(owner, change) };
+        let request = AppPush {
+            databases,
+            shares,
+            share_size_mib,
+            share_grows,
+            take_over,
+            ..AppPush::new(owner, change)
+        };
         let changed = push::submit(request, package, app).await?;
         let pushed = rollout::follow(changed, app).await?;
         push::report(&pushed, app).await

@@ -108,7 +108,7 @@ impl Change<'_> {
 
         let id = derived_id(lost.0, &format!("share at {}", self.index));
         let mut spec = Spec::Volume(Volume {
-            share: Some(Share { network: app.network, address: None, is_private: true }),
+            share: Some(Share { network: app.network, address: None, is_private: true, grows: true }),
             is_encrypted: self.state.keys.is_enabled(),
             ..Volume::new(SHARE_SIZE_MIB, REPLICAS)
         });

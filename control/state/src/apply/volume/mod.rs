@@ -25,6 +25,7 @@
 mod accept_replica;
 mod assign_replica;
 mod fill;
+mod grow_share;
 mod revert;
 mod snapshot;
 

@@ -75,6 +75,10 @@ pub fn planned(world: &mut World, line: &Line<'_>) -> Option<Command> {
                 basis: line.number("basis").unwrap_or(known),
             }));
         }
+        "grow-share" => {
+            let (volume, node) = (id(world, Kind::Volume, line.subject(0)), world.node(line.subject(1)));
+            return Some(Command::GrowShare(GrowShare { volume, node, from_mib: number(line.subject(2)) }));
+        }
         "move-router" => {
             return Some(Command::MoveRouterAddress(MoveRouterAddress { node: world.node(line.subject(0)) }));
         }

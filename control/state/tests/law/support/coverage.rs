@@ -55,7 +55,7 @@ names! { command_name, COMMANDS, Command:
     SetTwoPersonRule RequestApproval DecideApproval NoteApprovalMail OpenEmergencyAccess EraseProject ConfirmFolderErasure
     RegisterImage FillImage ChangeImage RetireImage ChangeDirectory ChangeLogins
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant Activate SwitchData
-    CreateArchive DeleteArchive StepApp RunTask CancelTask NoteLogins ServeShare MoveRouterAddress EndSession SetTotp
+    CreateArchive DeleteArchive StepApp RunTask CancelTask NoteLogins ServeShare GrowShare MoveRouterAddress EndSession SetTotp
     UseSecondFactor SealSecrets ReplaceAuthority StepDatabase ChangeOperation
 }
 

@@ -342,7 +342,11 @@ fn volume(world: &mut World, line: &Line<'_>) -> Volume {
         reverts: line.number("reverts").unwrap_or(0),
         checks: line.number("checks").unwrap_or(0),
         limits: scp_model::volume::IoLimits { iops: line.number("iops").unwrap_or(0) as u32, mib_per_s: 0 },
-        share: line.setting("share").map(|kind| Share { is_private: kind == "private", ..Share::default() }),
+        share: line.setting("share").map(|kind| Share {
+            is_private: kind == "private",
+            grows: kind == "growing",
+            ..Share::default()
+        }),
         is_encrypted: line.setting("encrypted").is_some(),
         flattening: match line.setting("flatten") {
             None => scp_model::volume::Flattening::Off,

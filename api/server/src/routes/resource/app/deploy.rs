@@ -154,6 +154,7 @@ async fn plan(
 
     let shares = plan.shares(&owner, before);
     let share_size_mib = plan.share_size_mib();
+    let share_grows = plan.share_grows(&owner);
     let package = Some(package_id(call).to_string());
     let conflicts = body.conflicts.clone();
 
@@ -167,8 +168,15 @@ async fn plan(
     // The operation checks again, because storing the package takes time. A runner of release 0.4 refuses the field.
     let expects = if call.state.level >= scp_model::Level::FIFTH { expected } else { None };
     let take_over = body.take_over;
-    let push =
-        AppPush { expects, databases, shares, share_size_mib, take_over, ..AppPush::new(owner, change) };
+    let push = AppPush {
+        expects,
+        databases,
+        shares,
+        share_size_mib,
+        share_grows,
+        take_over,
+        ..AppPush::new(owner, change)
+    };
     let claimed = check_claims(&call.state, project, &push)
         .map_err(|TakeOver(why)| Problem::invalid_field("take_over", why))?;
 

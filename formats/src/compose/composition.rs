@@ -115,6 +115,7 @@ impl Prepared {
 
         let closed_paths = project.closed_paths();
         let mut record = databases.record.clone();
+        record.extend(project.locate_volumes(before));
         if let Some(web) = web {
             record.insert(WEB_KEY.to_owned(), web.clone());
         }

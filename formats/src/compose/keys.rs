@@ -82,7 +82,7 @@ pub(super) const NETWORK: Table = &[
 ];
 
 pub(super) const VOLUME: Table = &[
-    ("name labels", DOCKER_ONLY),
+    ("labels", DOCKER_ONLY),
     ("external driver driver_opts", Refused(texts::remove_volume_then_created_on)),
 ];
 pub(super) const MOUNT: Table = &[

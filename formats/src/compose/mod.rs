@@ -19,6 +19,7 @@ mod report;
 mod scalars;
 mod service;
 mod variables;
+mod volumes;
 mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,7 @@ pub use self::{database::StockDatabase, ports::Port};
 use self::{
     report::{Place, Report},
     variables::Variables,
+    volumes::DockerName,
     yaml::{Map, Node},
 };
 use crate::{Error, Result, advisor::Observation, config, path, texts};
@@ -58,6 +60,8 @@ pub struct Project {
     report: Report,
     /// Whether only staff will reach the route.
     is_staff_only: bool,
+    /// The named volumes, by their keys under `volumes`.
+    volumes: BTreeMap<String, DockerName>,
 }
 
 #[derive(Default)]
@@ -81,7 +85,7 @@ struct Reader<'a> {
     variables: Variables,
     bytes_left: usize,
     sources: Vec<String>,
-    volumes: BTreeSet<String>,
+    volumes: BTreeMap<String, DockerName>,
     /// Maps each key under `networks` to the network's explicit `name`.
     networks: BTreeMap<String, String>,
     /// The keys of the networks that lead nowhere else.
@@ -99,7 +103,7 @@ pub fn read(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions) -> Re
         variables: Variables::new(),
         bytes_left: TEXT_BYTES_MAX,
         sources: Vec::new(),
-        volumes: BTreeSet::new(),
+        volumes: BTreeMap::new(),
         networks: BTreeMap::new(),
         internal_networks: BTreeSet::new(),
         files: BTreeMap::new(),
@@ -123,7 +127,8 @@ pub fn read(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions) -> Re
 
     reader.report.remaining(top, keys::TOP);
     service::connect(&mut services, &mut reader.report);
-    Ok(Project { services, sources: reader.sources, place, report: reader.report, is_staff_only: false })
+    let Reader { sources, report, volumes, .. } = reader;
+    Ok(Project { services, sources, place, report, is_staff_only: false, volumes })
 }
 
 impl Project {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use scp_client::v1::AppServiceMount;
 
-use super::{Map, Node, Place, Reader, keys, report::items};
+use super::{DockerName, Map, Node, Place, Reader, keys, report::items};
 use crate::{path, texts};
 
 pub(super) const VOLUME: &str = "volume";
@@ -30,6 +30,7 @@ impl Reader<'_> {
 
     fn declare_volumes(&mut self, top: &mut Map) {
         let report = &mut self.report;
+        let project = self.variables.get("COMPOSE_PROJECT_NAME").cloned().unwrap_or_default();
         let mut names = BTreeMap::new();
         for (name, node) in report.map(top.remove("volumes")) {
             if name.starts_with('.') || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
@@ -37,17 +38,18 @@ impl Reader<'_> {
                 report.expected(&node.place, texts::volume_name_with_letters_digits());
             }
 
-            if let Some(explicit_name) = node.text_of("name") {
-                let earlier = names.insert(explicit_name.to_owned(), name.clone());
-                if let Some(other) = earlier {
-                    report.refuse(&node.place, texts::has_same_name_as(&other), texts::use_only_one_two());
-                }
+            let explicit_name = node.text_of("name").map(str::to_owned);
+            let is_explicit = explicit_name.is_some();
+            let docker_name = explicit_name.unwrap_or_else(|| format!("{project}_{name}"));
+            if let Some(other) = names.insert(docker_name.clone(), name.clone()) {
+                report.refuse(&node.place, texts::has_same_name_as(&other), texts::use_only_one_two());
             }
 
             let mut keys = report.map(Some(node));
+            keys.remove("name");
             keys.retain(|key, node| key != "driver" || node.text() != Some("local"));
             report.remaining(keys, keys::VOLUME);
-            self.volumes.insert(name);
+            self.volumes.insert(name, DockerName { name: docker_name, is_explicit });
         }
     }
 
@@ -231,7 +233,7 @@ impl Reader<'_> {
         let volume = source.split('/').next().unwrap_or_default();
         match (kind, inside) {
             (TMPFS, _) => return Some(AppServiceMount { source: String::new(), ..mount }),
-            (VOLUME, Some(source)) if self.volumes.contains(volume) => {
+            (VOLUME, Some(source)) if self.volumes.contains_key(volume) => {
                 return Some(AppServiceMount { source, ..mount });
             }
             (VOLUME, _) if source.is_empty() => return Some(mount),

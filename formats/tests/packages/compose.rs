@@ -200,6 +200,27 @@ fn a_database_is_managed_where_that_is_safe_and_never_changes_its_form() {
 }
 
 #[test]
+fn a_volume_keeps_its_directory_under_the_name_that_docker_gives_it() {
+    let file = |key: &str, keys: &str| {
+        format!(
+            "web 'volumes: [{key}:/d]'; printf 'name: town\\nvolumes: {{{key}: {{{keys}}}}}' >>p/compose.yaml"
+        )
+    };
+    let named = file("data", "name: register");
+
+    let rows = [
+        (format!("{named} => {}", file("other", "name: register")), "source:data & !source:other"),
+        (format!("{} => {}", file("data", ""), file("other", "name: town_data")), "source:data"),
+        (format!("{} => sed -i s/town/city/ p/compose.yaml", file("data", "")), "source:data & !data-2"),
+        (format!("{named} => {}", file("data", "name: archive")), "source:data-2"),
+        (format!("{named} => {} => {named}", file("data", "name: archive")), "source:data & !data-2"),
+        (format!("{named} => web => {}", file("other", "name: register")), "source:data"),
+        (format!("{named} => {}", file("other", "")), "source:other"),
+    ];
+    check(&rows.each_ref().map(|(script, expected)| (script.as_str(), *expected)), last_push);
+}
+
+#[test]
 fn a_folder_with_code_keeps_its_meaning_and_may_have_workers() {
     let rows = [
         ("web; mv p/compose.yaml p/compose.yml; site p", "runtime:php & compose.yml is not used"),

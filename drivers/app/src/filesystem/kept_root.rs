@@ -4,6 +4,7 @@
 //!  SHARE/persistent/roots/ID/upper   what was written to the image with this id, outside its volumes
 //!                         ID/work
 //!                         ID/volumes the image's volumes, one in a line
+//!                         ID/settings see [`container`]
 //!                         current    the id of the image whose web instance started last
 //! ```
 //! Another image starts with an empty upper directory, because old files would hide its new ones. Earlier ones stay.
@@ -29,7 +30,10 @@ use scp_model::app::{
     persistence::DIRECTORY,
 };
 
-use super::disk::{mount_overlay, overlay};
+use super::{
+    container,
+    disk::{mount_overlay, overlay},
+};
 use crate::{
     job::image::ImageConfig,
     layout::{Paths, Spec, key_of},
@@ -90,13 +94,33 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path, config: Option<&Image
     let own = paths.disk().join("own");
     fs::create_dir(&kept)?;
 
+    // A task can outlast its root's replacement, so label each overlay with its root before that is renamed.
+    let mut others = mounts_of_others(spec, name, &lock)?;
+    let before = inode(&roots, name);
+    for other in others.iter().filter(|other| !other.label.exists()) {
+        // The other instance's disk may be full, or gone.
+        let _ = fs::write(&other.label, &before);
+    }
+
+    if let Some(config) = config {
+        container::renew(spec, &share, &roots, name, config)?;
+    }
+    let present = inode(&roots, name);
+    others.retain(|other| {
+        let label = fs::read_to_string(&other.label).ok().filter(|label| !label.is_empty());
+        *label.as_ref().unwrap_or(&before) == present
+    });
+
     // Try to bind another instance's mount of this overlay. That can fail, because an instance that is
     // stopping may already have unmounted it.
-    if !bind_first(mounts_of_others(spec, name, &lock)?, &kept) {
+    if !bind_first(others, &kept) {
         let [upper, work] = open_layers(&roots, name, spec.first_id)?;
         mount_overlay([File::open(image)?, upper, work], &kept)?;
     }
 
+    if let Some(config) = config {
+        container::record(spec, &roots, name, config);
+    }
     if spec.order.work == Work::Web && spec.member().is_none() {
         record_as_current(&roots, name, config)?;
     }
@@ -118,10 +142,23 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path, config: Option<&Image
     Ok(lock)
 }
 
+/// Another instance's mount of a root.
+struct Overlay {
+    dir: File,
+    /// The file that names the root's [`inode`].
+    label: PathBuf,
+}
+
+/// Identifies a root across renames. It is empty if the root does not exist.
+fn inode(roots: &Tree, name: &str) -> String {
+    let metadata = roots.dir(name).and_then(|dir| dir.metadata());
+    metadata.map(|metadata| metadata.ino().to_string()).unwrap_or_default()
+}
+
 /// Binds the first of `overlays` that can be bound. Returns whether there was one.
-fn bind_first(overlays: Vec<File>, at: &Path) -> bool {
+fn bind_first(overlays: Vec<Overlay>, at: &Path) -> bool {
     for overlay in overlays {
-        if mount_bind(through(&overlay), at).is_ok() {
+        if mount_bind(through(&overlay.dir), at).is_ok() {
             return true;
         }
     }
@@ -146,14 +183,15 @@ fn record_as_current(roots: &Tree, name: &str, config: Option<&ImageConfig>) -> 
 
 /// Finds the mounts of this root's overlay in the node's other instances that use the same mount of the
 /// share.
-fn mounts_of_others(spec: &Spec, name: &str, on_share: &File) -> io::Result<Vec<File>> {
+fn mounts_of_others(spec: &Spec, name: &str, on_share: &File) -> io::Result<Vec<Overlay>> {
     let device = |path: PathBuf| Some(fs::metadata(path).ok()?.dev());
     let share = Some(on_share.metadata()?.dev());
     let keys = names(&spec.config.run.join("instances"))?.into_iter().filter_map(|name| key_of(&name));
     let open_overlay = |paths: Paths| {
         let overlay = File::open(paths.disk().join(format!("kept-{name}"))).ok()?;
         let is_mounted = overlay.metadata().ok().map(|metadata| metadata.dev()) != device(paths.disk());
-        (is_mounted && device(paths.local_share()) == share).then_some(overlay)
+        let label = paths.disk().join("root-inode");
+        (is_mounted && device(paths.local_share()) == share).then_some(Overlay { dir: overlay, label })
     };
 
     let mut candidates = Vec::new();
@@ -171,12 +209,7 @@ fn open_layers(roots: &Tree, name: &str, first_id: u32) -> io::Result<[File; 2]>
     // An import restores neither file owners nor overlay whiteouts, so an imported root directory cannot be
     // reused. Rename it, as if it belonged to another image.
     if roots.dir(name).and_then(|dir| dir.metadata()).is_ok_and(|metadata| metadata.uid() != 0) {
-        let unused =
-            (1..).map(|number| format!("{name}-imported-{number}")).find(|candidate| !roots.has(candidate));
-        let unused = unused.expect("there are more numbers than directories");
-        let (_dir, from) = roots.entry(name)?;
-        let (_same, to) = roots.entry(unused)?;
-        fs::rename(from, to)?;
+        rename(roots, name, &unused_name(roots, &format!("{name}-imported")))?;
     }
 
     let upper = roots.make_dirs(format!("{name}/{UPPER}"))?;
@@ -185,4 +218,16 @@ fn open_layers(roots: &Tree, name: &str, first_id: u32) -> io::Result<[File; 2]>
     }
 
     Ok([upper, roots.make_dirs(format!("{name}/work"))?])
+}
+
+/// Appends the first number with which no root has this name.
+pub(super) fn unused_name(roots: &Tree, name: &str) -> String {
+    let unused = (1..).map(|number| format!("{name}-{number}")).find(|candidate| !roots.has(candidate));
+    unused.expect("there are more numbers than directories")
+}
+
+pub(super) fn rename(roots: &Tree, from: &str, to: &str) -> io::Result<()> {
+    let (_dir, from) = roots.entry(from)?;
+    let (_same, to) = roots.entry(to)?;
+    fs::rename(from, to)
 }

@@ -9,6 +9,7 @@
 //! ```
 //! All of it is prepared before a process of this instance runs.
 
+pub(crate) mod container;
 mod disk;
 pub(crate) mod growth;
 pub(crate) mod kept_root;

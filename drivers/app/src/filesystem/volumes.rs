@@ -38,7 +38,7 @@ use crate::{
     tree::{Tree, relative, through},
 };
 
-const ANONYMOUS_DIR: &str = "/services";
+pub(crate) const ANONYMOUS_DIR: &str = "/services";
 const FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 struct Mount {
@@ -86,6 +86,16 @@ fn mounts_of(name: &Name, service: &Service, image: &ImageConfig) -> io::Result<
         mounts.insert(target, Mount { source, is_seeded, is_read_only: mount.is_read_only });
     }
     Ok(mounts)
+}
+
+/// The sources of all services' mounts, relative to the share.
+pub(crate) fn sources(spec: &Spec, bundle: &Path) -> io::Result<BTreeSet<PathBuf>> {
+    let mut sources = BTreeSet::new();
+    for (name, service) in &spec.order.program.services {
+        let Some((_, image)) = image_of(bundle, service)? else { continue };
+        sources.extend(mounts_of(name, service, &image)?.into_values().filter_map(|mount| mount.source));
+    }
+    Ok(sources)
 }
 
 /// Lists the usages in the order in which the services start.

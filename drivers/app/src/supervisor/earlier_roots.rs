@@ -113,7 +113,7 @@ pub(super) async fn warn_service(instance: &Instance, files: &Filesystem) -> io:
 
     if let Some((id, document)) = spawn_blocking(search).await? {
         instance.log.note(&format!(
-            "warning: this image starts without /{}, which an earlier one has written outside its volumes. To list such \
+            "warning: this container starts without /{}, which an earlier one has written outside its volumes. To list such \
              files: scpctl app run {} --service {service} -- find {EARLIER_DIR}/{id}",
             document.display(),
             order.name

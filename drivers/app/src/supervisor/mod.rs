@@ -14,6 +14,7 @@ pub(crate) mod group;
 mod guard;
 mod health;
 mod image;
+mod left_behind;
 mod load;
 mod mail;
 mod net;
@@ -28,7 +29,7 @@ mod side_ports;
 mod static_files;
 mod terminal;
 pub(crate) mod tls;
-mod unshared;
+pub(crate) mod unshared;
 mod web;
 
 use std::{
@@ -230,6 +231,7 @@ async fn prepare_files(instance: &Arc<Instance>) -> io::Result<(Filesystem, Opti
 async fn stage(instance: &Arc<Instance>) -> io::Result<()> {
     let (files, _) = prepare_files(instance).await?;
     earlier_roots::check(instance, &files).await?;
+    left_behind::check(instance, &files).await?;
     persistent::merge(instance, &files).await
 }
 

@@ -39,6 +39,8 @@ const SERVER_POLL: Duration = Duration::from_millis(20);
 /// Without requests, the application's own writes are synced after this many seconds.
 const IDLE_SYNC_S: u64 = 5;
 const NOTES_MAX: usize = 200;
+/// The directory of the instance's disk in which [`run`] works.
+pub(super) const SCRATCH: &str = "merge";
 
 /// Waits for the share's server on this node, and mounts its file system directly. Returns `None` if the
 /// instance has no share on this node.
@@ -111,7 +113,7 @@ pub(super) async fn merge(instance: &Instance, files: &Filesystem) -> io::Result
 
 pub(super) async fn run(instance: &Instance, files: &Filesystem, operation: Operation) -> io::Result<String> {
     let spec = &instance.spec;
-    let scratch = instance.paths.disk().join("merge");
+    let scratch = instance.paths.disk().join(SCRATCH);
     let persistence = spec.order.persistence.as_ref().expect("only a persistent instance merges");
     let share = spec.share_dir(persistence.share)?;
     let package = files.package.clone();

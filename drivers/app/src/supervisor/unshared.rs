@@ -27,7 +27,7 @@ const DOCUMENTS: [&str; 16] = [
 const DISPOSABLE: [&str; 7] = ["cache", "tmp", "temp", "static", "staticfiles", "assets", "node_modules"];
 
 /// Returns one example document from each top-level directory that has any, relative to the package.
-pub(super) fn documents(upper: &Tree, is_shared: impl Fn(&Path) -> bool) -> BTreeMap<String, PathBuf> {
+pub(crate) fn documents(upper: &Tree, is_shared: impl Fn(&Path) -> bool) -> BTreeMap<String, PathBuf> {
     let mut found = BTreeMap::new();
     let mut queue = VecDeque::from([PathBuf::new()]);
     let mut seen = 0;

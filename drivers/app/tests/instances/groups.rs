@@ -24,6 +24,8 @@ use crate::{
 crate::tests!(
     services_start_in_order_and_share_names_volumes_and_a_database,
     a_mount_changes_between_a_directory_and_a_file,
+    a_changed_service_gets_a_new_container_and_an_unchanged_one_keeps_its_own,
+    a_release_that_leaves_mounted_data_behind_is_refused,
     a_link_in_the_package_is_not_mounted,
     a_service_sees_the_visitor_unless_it_names_its_proxies,
     a_worker_shares_the_files_and_its_failure_degrades_the_instance
@@ -151,6 +153,91 @@ async fn a_mount_changes_between_a_directory_and_a_file() {
         node.driver.remove(app.order.key).await.unwrap();
     }
 
+    sh(node.dir.path(), "umount -l run/share");
+}
+
+async fn a_changed_service_gets_a_new_container_and_an_unchanged_one_keeps_its_own() {
+    let node = Node::new();
+    let (mut app, share) = bundle(&node);
+    let script =
+        "mkdir -p /www; cd /www; test -f index.html || printf $SITE >index.html; printf + >>index.html
+        exec httpd -f -p 80";
+    add(&mut app, "web", script).http_port = Some(80);
+
+    // The last row is a rollback.
+    for (release, (site, page)) in
+        [("old", "old+"), ("old", "old++"), ("new", "new+"), ("old", "old+++")].iter().enumerate()
+    {
+        app = node.another(&app, Work::Web);
+        app.order.env.insert("web/SITE".into(), site.to_string());
+        app.order.env.insert("other/SITE".into(), release.to_string());
+        app.order.env.insert("SCP_RELEASE".into(), release.to_string());
+        node.start(&app).await;
+        assert_eq!(app.get("/").await, format!("{page} 200"));
+        node.driver.remove(app.order.key).await.unwrap();
+    }
+    assert_eq!(sh(&share, "cat persistent/roots/web@*-*/upper/www/index.html"), "new+");
+
+    // A root of release 0.4 lasts until the next release, and returns if that fails.
+    sh(&share, "rm -r persistent/roots/web@*-* && rm persistent/roots/web@*/settings");
+    for (site, is_live, page) in [("new", false, "new+"), ("old", true, "old++++")] {
+        app = node.another(&app, Work::Web);
+        app.order.env.insert("web/SITE".into(), site.into());
+        app.order.waits_for_services = is_live;
+        node.start(&app).await;
+        assert_eq!(app.get("/").await, format!("{page} 200"));
+        node.logged(&app, "--service web -- find /.earlier-images/web@").await;
+        node.driver.remove(app.order.key).await.unwrap();
+    }
+    sh(node.dir.path(), "umount -l run/share");
+}
+
+async fn a_release_that_leaves_mounted_data_behind_is_refused() {
+    let node = Node::new();
+    let (mut app, share) = bundle(&node);
+    let volume = |name: &str| writable(MountSource::Volume { name: name.into(), is_seeded: false });
+    let web = add(&mut app, "web", "touch /named/a /anonymous/b /folder/c; exec httpd -f -p 80 -h /srv");
+    web.http_port = Some(80);
+    web.mounts = [
+        ("/named".into(), volume("data")),
+        ("/anonymous".into(), volume("")),
+        ("/folder".into(), writable(MountSource::Package("uploads".into()))),
+        ("/empty".into(), volume("empty")),
+        ("/motd".into(), writable(MountSource::Package("motd".into()))),
+    ]
+    .into();
+    node.start(&app).await;
+    node.driver.remove(app.order.key).await.unwrap();
+
+    let with_other = |target: &str, work: Work| {
+        let mut next = node.another(&app, work);
+        for service in next.order.program.services.values_mut() {
+            service.mounts.insert(target.into(), volume("other"));
+        }
+        next
+    };
+    for (target, file) in [
+        ("/named", "/volumes/data/a"),
+        ("/anonymous", "/services/web/anonymous/b"),
+        ("/folder", "./uploads/c"),
+    ] {
+        for work in [Work::Stage, Work::Web] {
+            let why = node.failure(&with_other(target, work)).await;
+            assert!(why.contains(&format!("would start without {file}")), "{why}");
+        }
+    }
+    for target in ["/empty", "/motd"] {
+        assert_eq!(node.run(&with_other(target, Work::Stage)).await, InstanceRun::Succeeded, "{target}");
+    }
+
+    // Release 0.4 has recorded no mounts.
+    sh(&share, "rm persistent/mounts.json");
+    assert!(node.failure(&with_other("/named", Work::Stage)).await.contains("/volumes/data/a"));
+
+    let mut accepted = with_other("/named", Work::Stage);
+    accepted.order.merge = Some(Conflicts::Package);
+    assert_eq!(node.run(&accepted).await, InstanceRun::Succeeded);
+    node.logged(&accepted, "starts without /volumes/data/a").await;
     sh(node.dir.path(), "umount -l run/share");
 }
 

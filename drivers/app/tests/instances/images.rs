@@ -28,6 +28,7 @@ crate::tests!(
     an_image_keeps_the_owners_in_its_volume,
     an_image_never_loses_a_volume_silently,
     a_persistent_image_keeps_its_root_and_another_image_names_it,
+    a_changed_variable_replaces_a_root_without_documents,
     an_image_that_drops_a_volume_is_refused,
     an_image_is_checked_and_stopped_as_it_says
 );
@@ -254,6 +255,30 @@ async fn a_persistent_image_keeps_its_root_and_another_image_names_it() {
     node.output(&task, "true").await;
     assert_eq!(sh(&files, "cat persistent/paths/data/a.pdf"), "scan");
     node.driver.remove(app.order.key).await.unwrap();
+    sh(node.dir.path(), "umount -l run/share");
+}
+
+async fn a_changed_variable_replaces_a_root_without_documents() {
+    let node = Node::new();
+    let script = "mkdir -p /www; cd /www; test -f index.html || printf $SITE >index.html
+        test $SITE != second || touch scan.pdf; exec httpd -f -p $PORT";
+    let mut app = image(&node, json!({ "Cmd": command(script) }));
+    make_persistent(&node, &mut app);
+
+    for (site, conflicts, page, note) in [
+        ("first", Conflicts::Refuse, "first", ""),
+        ("second", Conflicts::Refuse, "second", "the container is replaced"),
+        ("third", Conflicts::Refuse, "second", "scpctl app mount shop /www --wait"),
+        ("fourth", Conflicts::Package, "fourth", "the container is replaced"),
+    ] {
+        app = node.another(&app, Work::Web);
+        app.order.env.insert("SITE".into(), site.into());
+        app.order.merge = Some(conflicts);
+        node.start(&app).await;
+        assert_eq!(app.get("/").await, format!("{page} 200"));
+        node.logged(&app, note).await;
+        node.driver.remove(app.order.key).await.unwrap();
+    }
     sh(node.dir.path(), "umount -l run/share");
 }
 

@@ -88,6 +88,8 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<(Group<'_>, Arc<Syncer>
     let order = &instance.spec.order;
     let (files, syncer) = prepare_files(instance).await?;
     let syncer = syncer.ok_or_else(|| io::Error::other("services need a share on their own server"))?;
+    // A release with the same images and files has not been staged.
+    super::left_behind::check(instance, &files).await?;
     persistent::merge(instance, &files).await?;
 
     let bundle = files.package.with_file_name("");

@@ -145,6 +145,14 @@ fn a_compose_file_becomes_one_application_with_a_managed_database() {
     play(&Options { count: 2, libvirt: true }, &["compose"]);
 }
 
+/// Runs only with the slow tests.
+#[test]
+fn a_compose_update_replaces_containers_and_keeps_volumes() {
+    if is_slow() {
+        play(&Options { count: 2, libvirt: true }, &["containers"]);
+    }
+}
+
 #[test]
 fn a_push_denies_private_files_and_keeps_what_was_stated() {
     play(&Options { count: 1, libvirt: true }, &["pushes"]);

@@ -1,0 +1,23 @@
+# For containers.txt, with the registry of compose.sh.
+
+# ledger_file KEY NAME: the service writes its variable into its container, and a random word into its volume, each only once.
+ledger_file() {
+    mkdir -p ledger
+    cat >ledger/compose.yaml <<YAML
+services:
+  web:
+    image: 10.77.0.12:5000/box:1
+    mem_limit: 64m
+    stop_grace_period: 1s
+    environment: [SITE]
+    command: sh -c 'test -f /site || echo \$\$SITE >/site; cd /data; cat /site >index.html; test -f word || cat /proc/sys/kernel/random/uuid >word; exec httpd -f -p 80'
+    ports: ['80:80']
+    volumes: [$1:/data]
+volumes:
+  $1: {name: $2}
+YAML
+}
+
+push_ledger() { scpctl app push ledger/compose.yaml --registry-ca registry/ca.crt --share-size 128MiB --var "SITE=$1"; }
+
+ledger_page() { page "$1" "https://ledger.apps.internal/${2:-}"; }

@@ -140,6 +140,14 @@ fn a_plain_push_keeps_everything_that_the_application_writes() {
     play(&Options { count: 3, libvirt: true }, &["persistent"]);
 }
 
+/// All cases of this test are marked `slow`, and run in `cargo xtask test slow-tables`.
+#[test]
+fn a_second_push_leaves_the_right_files() {
+    if is_slow() {
+        play(&Options { count: 1, libvirt: true }, &["merges"]);
+    }
+}
+
 #[test]
 fn a_compose_file_becomes_one_application_with_a_managed_database() {
     play(&Options { count: 2, libvirt: true }, &["compose"]);

@@ -127,6 +127,7 @@ impl Round<'_> {
         // An image is also in use if it is in the CD drive of a VM that is migrating to this node.
         self.state.derived.image_users_on.contains_key(&(image, self.me))
             || self.state.arrivals_on(self.me).any(|(vm, _)| vm.spec.hardware.cd_drive.image() == Some(image))
+            || self.is_merge_base(image)
     }
 
     fn image_missing(&mut self, image: &Image, replica: Option<&ReplicaStatus>) {
@@ -167,7 +168,7 @@ impl Round<'_> {
 
     /// Returns the nodes that have the image, best first: those that are up, then those in this zone. Ties
     /// are broken differently for each node and image, so that not all nodes fetch from the same source.
-    fn sources(&self, image: &Image) -> Vec<scp_model::NodeId> {
+    pub(crate) fn sources(&self, image: &Image) -> Vec<scp_model::NodeId> {
         let zone = self.state.nodes.get(&self.me).map(|node| &node.profile.zone);
         let mut holders: Vec<_> = image.holders().filter(|node| *node != self.me).collect();
         holders.retain(|node| self.state.nodes.contains_key(node));

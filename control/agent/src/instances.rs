@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use scp_model::{
     ImageId, Op, Report, Subject, Unit,
     app::{
-        InstanceKey, Template,
+        InstanceKey, Runtime, Template,
         order::{CardAddress, EnsureInstance, InstanceCard, InstanceFact, InstanceRun, Work},
         persistence::Conflicts,
         status::{Instance, Job},
@@ -76,14 +76,40 @@ impl Round<'_> {
         app: AppRecord<'_>,
         instance: &Instance,
     ) -> Option<InstanceRun> {
-        let missing: Vec<ImageId> =
-            instance.archives.iter().copied().filter(|id| !self.world.images.contains(id)).collect();
+        let base = merge_base(app, instance).filter(|base| self.can_fetch(*base));
+        let missing: Vec<ImageId> = instance
+            .archives
+            .iter()
+            .copied()
+            .chain(base)
+            .filter(|id| !self.world.images.contains(id))
+            .collect();
         if missing.is_empty() && self.may_serve {
             let order = order(self.state, key, app, instance)?;
             self.ask(Op::EnsureInstance(Box::new(order)));
         }
         self.images_needed.extend(missing);
         self.lasting_failure(key)
+    }
+
+    /// Whether an archive is worth waiting for, although an instance can start without it.
+    fn can_fetch(&self, id: ImageId) -> bool {
+        let Some(image) = self.state.compute.images.get(&id) else { return false };
+        let has_source = self
+            .sources(image)
+            .iter()
+            .any(|node| self.state.nodes.get(node).is_some_and(|node| node.is_up()));
+        let has_failed = self.memory.pace(OpSubject::Image(id)).is_some_and(|pace| pace.failure.is_some());
+        has_source && !has_failed && self.hold.is_none()
+    }
+
+    /// Whether an instance on this node merges against this archive.
+    pub(crate) fn is_merge_base(&self, image: ImageId) -> bool {
+        self.state.units_on(self.me).any(|unit| {
+            let Unit::Instance(key) = unit else { return false };
+            let found = self.state.app(key.app).zip(self.state.instance(key));
+            found.is_some_and(|(app, instance)| merge_base(app, instance) == Some(image))
+        })
     }
 
     /// Returns the failure to report if the instance's op cannot succeed, or has failed [`START_TRIES`] times.
@@ -96,6 +122,17 @@ impl Round<'_> {
 
         Some(InstanceRun::Failed { why: failure.message.clone(), exit_code: None })
     }
+}
+
+/// The live release's package, if `instance` stages another package that may be merged with it by lines.
+fn merge_base(app: AppRecord<'_>, instance: &Instance) -> Option<ImageId> {
+    let live = app.status.releases.get(&app.status.live?)?;
+    let next = app.status.releases.get(&instance.release)?;
+    let has_package =
+        |template: &Template| template.program.runtime != Runtime::Oci && !template.program.is_composed();
+
+    let is_merged = instance.job == Job::Stage && has_package(&live.template) && has_package(&next.template);
+    if is_merged { live.code } else { None }
 }
 
 /// Truncates the message in `run` to the length that the state stores.
@@ -176,6 +213,7 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
         persistence,
         service,
         merge: if matches!(instance.job, Job::Task(_)) { None } else { merge },
+        base: merge_base(app, instance).as_ref().and_then(digest),
         is_isolated: state.proof_of(Subject::Resource(app.resource.key())).is_some(),
         is_quiet: state.is_instance_quiet(key),
     })

@@ -93,6 +93,9 @@ pub struct Inputs {
     /// Paths of the instance's archives.
     pub code: PathBuf,
     pub root: Option<PathBuf>,
+    /// The archive of [`EnsureInstance::base`], if this node has it intact.
+    #[serde(default)]
+    pub base: Option<PathBuf>,
     /// Where the instance's shares are mounted on the node.
     pub shares: BTreeMap<ResourceId, PathBuf>,
     /// The share of a persistent application, if this node serves it. It is not among `shares`.

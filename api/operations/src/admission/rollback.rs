@@ -64,6 +64,11 @@ fn choose(
 pub(crate) fn restored(state: &State, now: &Template, release: &Release) -> Template {
     let Template { package, program, env, origin, mounts, databases, .. } = release.template.clone();
     let mut template = Template { package, program, env, origin, ..now.clone() };
+    // A merge undoes the last one only if it has the same number as the merge before that.
+    if let (Some(now), Some(then)) = (&mut template.persistence, &release.template.persistence) {
+        now.choices.clone_from(&then.choices);
+    }
+
     let is_mounted = |path: &str| now.mounts.iter().any(|mount| mount.path == path);
     template.mounts.extend(
         mounts.into_iter().filter(|mount| !is_mounted(&mount.path) && state.is_share_in_use(mount.share)),

@@ -24,7 +24,8 @@ const ONE: Scale = Scale { min: 1, max: 1 };
 
 fn make_persistent(app: &mut App) {
     let (access, conflicts, inherited) = (FileAccess::Local, Conflicts::Refuse, [].into());
-    app.template.persistence = Some(Persistence { share: FILES, access, conflicts, inherited });
+    app.template.persistence =
+        Some(Persistence { share: FILES, access, conflicts, inherited, choices: Default::default() });
     app.scale = ONE;
 }
 

@@ -54,6 +54,9 @@ pub struct EnsureInstance {
     /// conflict policy. If `None`, the files are used as they are.
     #[serde(default)]
     pub merge: Option<Conflicts>,
+    /// For [`Work::Stage`], the digest of the live release's code, from which texts are merged by lines.
+    #[serde(default)]
+    pub base: Option<Digest>,
     /// The instance belongs to a test restore. It has the original's host names, so it must not reach the router. Its workers
     /// run although it is quiet, because they are tested too.
     #[serde(default)]

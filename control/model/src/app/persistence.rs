@@ -9,12 +9,15 @@
 //! ```
 //! See [decision 60](../../../../docs/decisions/0060-applications-are-persistent.md).
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use serde::{Deserialize, Serialize};
 
 use super::CODE_DIR;
-use crate::ResourceId;
+use crate::{ResourceId, Since};
 
 /// The directory of the share that holds the application's files.
 pub const DIRECTORY: &str = "persistent";
@@ -47,6 +50,8 @@ pub struct Persistence {
     /// Directories of the package for which an earlier application may have left data on this share. Each is
     /// mounted if it exists there.
     pub inherited: BTreeSet<String>,
+    #[serde(default, with = "Since::<5>")]
+    pub choices: MergeChoices,
 }
 
 /// How instances access the persistent files. The state machine chooses this from the application's maximum number of instances.
@@ -86,6 +91,111 @@ impl Conflicts {
     }
 }
 
+/// What the user has decided for one merge, beside its [`Conflicts`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MergeChoices {
+    /// The winner for single files and directories, by their paths in the package.
+    pub files: BTreeMap<String, Conflicts>,
+    /// Counts the pushes that have asked for the package's files. Each is a merge even of an unchanged package, which a
+    /// restart does not repeat.
+    pub reinstalls: u64,
+}
+
+impl MergeChoices {
+    /// Reads a list such as `package,keep:config.php`, and returns the choice for all other files first.
+    pub fn parse(list: &str) -> Result<(Conflicts, Self), &'static str> {
+        const FORM: &str = "is refuse, package or keep, or a list such as package,keep:config.php";
+        const BYTES_MAX: usize = 4096;
+        if list.len() > BYTES_MAX {
+            return Err("is too long: name directories instead of their files");
+        }
+
+        let mut others = None;
+        let mut choices = Self::default();
+        for item in list.split(',') {
+            let Some((word, path)) = item.split_once(':') else {
+                if others.replace(Conflicts::from_word(item).ok_or(FORM)?).is_some() {
+                    return Err(FORM);
+                }
+                continue;
+            };
+
+            let winner =
+                Conflicts::from_word(word).filter(|winner| *winner != Conflicts::Refuse).ok_or(FORM)?;
+            let path = path.trim_start_matches("./").trim_end_matches('/');
+            if path.split('/').any(|name| ["", ".", ".."].contains(&name)) {
+                return Err("takes paths that are relative to the package");
+            }
+            choices.files.insert(path.to_owned(), winner);
+        }
+
+        Ok((others.unwrap_or_default(), choices))
+    }
+
+    /// The choice for `path`, or else for the nearest directory above it.
+    pub fn of(&self, path: &Path) -> Option<Conflicts> {
+        path.ancestors().find_map(|above| self.files.get(above.to_str()?)).copied()
+    }
+}
+
+/// An application that has replaced fewer [program files](is_program_file) is not suspected of a self-update.
+pub const SELF_UPDATE_FILES_MIN: usize = 2;
+
+/// Whether a file of a package belongs to its version, as opposed to the settings, data and caches of an installation.
+/// Only the path is known, so a doubtful file counts as the installation's, and stays.
+pub fn is_program_file(path: &Path) -> bool {
+    const DIRECTORIES: [&str; 20] = [
+        ".next",
+        "__pycache__",
+        "cache",
+        "conf",
+        "config",
+        "content",
+        "data",
+        "database",
+        "db",
+        "etc",
+        "files",
+        "log",
+        "logs",
+        "media",
+        "sessions",
+        "settings",
+        "storage",
+        "tmp",
+        "uploads",
+        "var",
+    ];
+    const EXTENSIONS: [&str; 14] = [
+        "cfg",
+        "conf",
+        "csv",
+        "dat",
+        "db",
+        "env",
+        "ini",
+        "log",
+        "properties",
+        "sqlite",
+        "sqlite3",
+        "toml",
+        "yaml",
+        "yml",
+    ];
+    const NAMES: [&str; 5] = ["data", "database", "db", "local", "robots"];
+
+    let path = path.to_string_lossy().to_lowercase();
+    let (dirs, name) = path.rsplit_once('/').unwrap_or(("", path.as_str()));
+
+    // Deeper down, and in dependencies, such names are mostly those of source directories.
+    let is_dependency = dirs.starts_with("vendor/") || dirs.starts_with("node_modules/");
+    let is_in_data = !is_dependency && dirs.split('/').take(2).any(|dir| DIRECTORIES.contains(&dir));
+    let is_settings = !is_dependency && (name.contains("config") || name.contains("settings"));
+    let has_data_name = name.split('.').next().is_some_and(|stem| !is_dependency && NAMES.contains(&stem))
+        || name.rsplit('.').next().is_some_and(|extension| EXTENSIONS.contains(&extension));
+    !(is_in_data || is_settings || has_data_name || name.starts_with('.') || dirs.ends_with("__pycache__"))
+}
+
 /// A difference between an application's files and its package. A new directory is one change, with all of its contents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileChange {
@@ -94,6 +204,13 @@ pub struct FileChange {
     pub change: ChangeKind,
     pub files: u64,
     pub size_bytes: u64,
+}
+
+impl FileChange {
+    /// Whether the application has replaced a [program file](is_program_file) of its package.
+    pub fn is_replacement(&self) -> bool {
+        self.change == ChangeKind::Modified && is_program_file(Path::new(&self.path))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,6 +227,25 @@ impl ChangeKind {
             Self::Added => "added",
             Self::Modified => "modified",
             Self::Deleted => "deleted",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nearest_choice_decides_a_file() {
+        let (others, choices) = MergeChoices::parse("package,keep:./theme/,package:theme/base.css").unwrap();
+        let found = ["theme/own.css", "theme/base.css", "themes"].map(|path| choices.of(Path::new(path)));
+        assert_eq!(
+            (others, found),
+            (Conflicts::Package, [Some(Conflicts::Keep), Some(Conflicts::Package), None])
+        );
+
+        for list in ["", "both", "keep,package", "refuse:a", "keep:", "keep:/a", "keep:../a"] {
+            assert!(MergeChoices::parse(list).is_err(), "{list}");
         }
     }
 }

@@ -108,6 +108,13 @@ pub(crate) async fn unpack(spec: &Spec) -> io::Result<Sources> {
     Ok(Sources { code, added_root })
 }
 
+/// Unpacks the live release's package, from which texts are merged by lines. Returns `None` if the node lacks it.
+pub(crate) async fn unpack_base(spec: &Spec) -> io::Result<Option<PathBuf>> {
+    let (Some(digest), Some(archive)) = (spec.order.base, &spec.inputs.base) else { return Ok(None) };
+    let dir = unpacked(&spec.config, spec.first_id, Content::Package, digest, archive).await?;
+    Ok(Some(dir.join("tree")))
+}
+
 /// Selects the files to run from an unpacked archive. In a bundle (a package with its services' images), a
 /// service gets its image, and the instance's supervisor gets the package.
 fn select_code(spec: &Spec, code: PathBuf) -> io::Result<(Content, PathBuf, Option<ImageConfig>)> {

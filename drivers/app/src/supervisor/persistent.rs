@@ -25,12 +25,13 @@ use tokio::{sync::Mutex, task::spawn_blocking, time::sleep};
 
 use super::Instance;
 use crate::{
-    filesystem::{Filesystem, is_temporary},
+    filesystem::{Filesystem, is_temporary, unpack_base},
     job::{
         AttachShare, Job,
-        merge::{MergeJob, Operation, PATHS, Release, Report},
+        merge::{MergeJob, Operation, PATHS, Release, Report, name_some},
     },
     layout::LocalShare,
+    texts,
     tree::{Tree, relative},
 };
 
@@ -85,7 +86,13 @@ pub(super) async fn merge(instance: &Instance, files: &Filesystem) -> io::Result
     let Some(conflicts) = order.merge else { return Ok(()) };
 
     let label = format!("release-{}-{}", order.release, order.key.epoch.0);
-    let release = Release { code: order.code.to_string(), conflicts, label };
+    let choices =
+        order.persistence.as_ref().map(|persistence| persistence.choices.clone()).unwrap_or_default();
+    let code = match choices.reinstalls {
+        0 => order.code.to_string(),
+        number => format!("{}-{number}", order.code),
+    };
+    let release = Release { code, conflicts, choices, label };
     let operation =
         if order.work == Work::Stage { Operation::Stage(release) } else { Operation::Merge(release) };
     let report: Report = match run(instance, files, operation).await {
@@ -105,6 +112,10 @@ pub(super) async fn merge(instance: &Instance, files: &Filesystem) -> io::Result
     for note in report.notes.iter().take(NOTES_MAX) {
         instance.log.note(note);
     }
+    if !report.replaced.is_empty() {
+        let why = texts::app_has_updated_itself(&report.replaced.len(), &name_some(&report.replaced));
+        return Err(io::Error::other(why));
+    }
     match report.refusal {
         Some(why) => Err(io::Error::other(why)),
         None => Ok(()),
@@ -117,8 +128,16 @@ pub(super) async fn run(instance: &Instance, files: &Filesystem, operation: Oper
     let persistence = spec.order.persistence.as_ref().expect("only a persistent instance merges");
     let share = spec.share_dir(persistence.share)?;
     let package = files.package.clone();
+    let base = unpack_base(spec).await.unwrap_or_else(|error| {
+        instance.log.note(&format!(
+            "no text is merged by lines, because the live package cannot be unpacked: {error}"
+        ));
+        None
+    });
     fs::create_dir(&scratch)?;
-    Job::Merge(MergeJob { scratch, share, owner: spec.owner(), package, operation }).run(&spec.config).await
+    Job::Merge(MergeJob { scratch, share, owner: spec.owner(), package, base, operation })
+        .run(&spec.config)
+        .await
 }
 
 /// Mounts the persistent directories over those of the instance's own disk. Returns the mount points.

@@ -86,6 +86,7 @@ pub fn make_persistent(node: &Node, app: &mut App) -> PathBuf {
         access: FileAccess::Local,
         conflicts: Conflicts::Refuse,
         inherited: Default::default(),
+        choices: Default::default(),
     });
     path
 }

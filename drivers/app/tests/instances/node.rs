@@ -152,6 +152,7 @@ impl Node {
             waits_for_services: false,
             persistence: None,
             merge: None,
+            base: None,
             is_isolated: false,
             is_quiet: false,
             service: None,

@@ -116,8 +116,13 @@ impl Fixture {
 async fn files_of_an_application_return_as_it_saw_them_or_not_at_all() {
     let mut template = Template::new(ImageId::from_u128(2), 64);
     let (access, conflicts) = (FileAccess::Local, Conflicts::Refuse);
-    template.persistence =
-        Some(Persistence { share: SHARE, access, conflicts, inherited: ["absent".to_owned()].into() });
+    template.persistence = Some(Persistence {
+        share: SHARE,
+        access,
+        conflicts,
+        inherited: ["absent".to_owned()].into(),
+        choices: Default::default(),
+    });
     template.mounts.push(Mount { path: "uploads".into(), share: SHARE, directory: "uploads".into() });
     let mut fixture = Fixture::new(&["share"], Some(Shares::of_app(&template)));
     let all = fixture.restore(".").await.unwrap();

@@ -37,6 +37,16 @@ struct KnownStatus {
 pub struct InstanceDriver(pub Arc<Applications>);
 
 impl Applications {
+    /// The live release's code, unless it is damaged here. A push must work without it.
+    async fn intact_base(&self, order: &EnsureInstance) -> Option<Digest> {
+        let code = order.base?;
+        let as_live = EnsureInstance { code, ..order.clone() };
+        if self.instances.archives_to_unpack(&as_live).ok()?.contains(&code) {
+            self.images.verify_base(code).await.ok()?;
+        }
+        Some(code)
+    }
+
     async fn ensure(&self, order: &EnsureInstance) -> io::Result<InstanceFact> {
         let file = |digest: Digest| self.archive_file(digest);
         for digest in self.instances.archives_to_unpack(order)? {
@@ -47,6 +57,7 @@ impl Applications {
         let mut inputs = Inputs {
             code: file(order.code),
             root: order.root.map(file),
+            base: self.intact_base(order).await.map(file),
             shares: BTreeMap::new(),
             local_share: order.local_share().map(|share| {
                 let scp_share::Local { server, path, users, owner } = self.shares.local(share);

@@ -153,6 +153,7 @@ impl Furniture {
                     access: FileAccess::Local,
                     conflicts,
                     inherited: BTreeSet::new(),
+                    choices: Default::default(),
                 });
             }
         }

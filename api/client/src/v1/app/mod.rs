@@ -310,7 +310,7 @@ pub struct AppChange {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub inherited_directories: Vec<String>,
     /// With `package` or `rollback`: for files that the package and a persistent application have both changed, `refuse`
-    /// (the default), `package` or `keep`.
+    /// (the default), `package` or `keep`. A list also decides single paths: `package,keep:config.php`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<String>,
     pub restart: bool,

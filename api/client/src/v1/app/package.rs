@@ -236,6 +236,7 @@ pub struct PackageDeploy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub persistent: Option<bool>,
     /// For files that the package and a persistent application have both changed: `refuse`, `package` or `keep`.
+    /// A list also decides single paths: `package,keep:config.php`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<String>,
     /// Further host names, as `HOST` or `HOST/PATH`.

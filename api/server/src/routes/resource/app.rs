@@ -20,7 +20,7 @@ use scp_model::{
     ImageId, Kind, Name, Text,
     app::{
         App, Binding, CronJob, MEMORY_MIB, Mount, Program, Runtime, Scale, Template, cron,
-        persistence::{Conflicts, FileAccess, Persistence},
+        persistence::{Conflicts, FileAccess, MergeChoices, Persistence},
         serving::Serving,
     },
     database::Database,
@@ -69,6 +69,7 @@ impl Served for App {
         }
         change_template(look, &mut app.template, body, invalid);
         change_persistence(look, &mut app.template, body, invalid);
+        count_reinstall(look.state, &mut app.template, body);
         region::change(look.state, &mut app.template, body, invalid);
 
         let is_converted = self.template.persistence.is_none() && app.template.persistence.is_some();
@@ -275,28 +276,43 @@ fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppCh
                 let inherited = body.inherited_directories.iter().cloned().collect();
                 // `access` is a placeholder; the state derives the real value.
                 let access = FileAccess::Local;
-                template.persistence =
-                    Some(Persistence { share, access, conflicts: Conflicts::Refuse, inherited });
+                template.persistence = Some(Persistence {
+                    share,
+                    access,
+                    conflicts: Conflicts::Refuse,
+                    inherited,
+                    choices: MergeChoices::default(),
+                });
             }
         }
     }
 
-    let stated = body
-        .conflicts
-        .as_deref()
-        .map(|conflicts| Conflicts::from_word(conflicts).ok_or("is refuse, package or keep"));
+    let stated = body.conflicts.as_deref().map(MergeChoices::parse);
     let stated = stated.and_then(|conflicts| invalid.take("conflicts", conflicts));
 
     // A conflict policy applies to one package, so reset it for each new package or rollback.
     let is_due = stated.is_some() || body.package.is_some() || body.rollback.is_some();
     if is_due && let Some(persistence) = template.persistence.as_mut() {
-        persistence.conflicts = stated.unwrap_or_default();
+        let (conflicts, choices) = stated.unwrap_or_default();
+        persistence.conflicts = conflicts;
+        persistence.choices.files = choices.files;
     }
 
     // A WAR needs a build to unpack it. Otherwise Tomcat would put its files outside the share.
     let program = &mut template.program;
     program.needs_build |=
         template.persistence.is_some() && program.runtime == Runtime::Java && program.command.is_none();
+}
+
+/// Makes a push that asks for the package's files a merge of its own, even if that package is merged already: the
+/// application may have replaced them since.
+fn count_reinstall(state: &State, template: &mut Template, body: &v1::AppChange) {
+    let Some(Persistence { conflicts, choices, .. }) = template.persistence.as_mut() else { return };
+    let has_choice = *conflicts == Conflicts::Package || !choices.files.is_empty();
+
+    if body.package.is_some() && has_choice && state.level >= scp_model::Level::FIFTH {
+        choices.reinstalls += 1;
+    }
 }
 
 /// Applies the changes to the application's serving rules.

@@ -13,7 +13,7 @@ use scp_formats::{
 };
 use scp_model::{
     Name,
-    app::{HealthKind, persistence::Conflicts},
+    app::{HealthKind, persistence::MergeChoices},
 };
 use scp_workflow::{
     dump::Dump,
@@ -140,9 +140,14 @@ pub struct Args {
 
 #[derive(Debug, clap::Args)]
 pub struct MergeOptions {
-    /// Which version wins of a file that both the package and a persistent application have changed; the other is saved
-    #[arg(long, value_name = "CHOICE", value_parser = Conflicts::ALL.map(Conflicts::word))]
+    /// Which version wins of a file that both the package and a persistent application have changed; the other is saved.
+    /// It is refuse, package or keep, or a list with single paths: package,keep:config.php
+    #[arg(long, value_name = "CHOICE", value_parser = checked_choices)]
     pub conflicts: Option<String>,
+}
+
+fn checked_choices(list: &str) -> std::result::Result<String, &'static str> {
+    MergeChoices::parse(list).map(|_| list.to_owned())
 }
 
 #[derive(Debug, clap::Args)]
@@ -344,6 +349,13 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         AppPush { databases, shares, share_size_mib, share_grows, take_over, ..AppPush::new(owner, change) };
     let pushed = submit(push, package.path(), app).await?;
     let pushed = if args.no_wait { pushed } else { rollout::follow(pushed, app).await? };
+
+    // The same package is not merged again, so nothing has looked at the files.
+    let is_same = before
+        .is_some_and(|before| before.release == pushed.spec.release || before.package == pushed.spec.package);
+    if is_same && args.merge.conflicts.is_none() {
+        super::persistent::check_runs_its_package(&pushed, app).await?;
+    }
     report(&pushed, app).await
 }
 

@@ -7,7 +7,7 @@ use scp_model::{
     app::{
         App, Binding, CronJob, InstanceKey, Mount, Program, Runtime, Scale, Template,
         order::{InstanceFact, InstanceRun, Load},
-        persistence::{Conflicts, FileAccess, Persistence},
+        persistence::{Conflicts, FileAccess, MergeChoices, Persistence},
         serving::{ClosedPath, Serving},
         settings::{
             Acme, AddedRoot, AppSettings, AppSupport, DnsUpdates, MacKey, MailOauth, MailRelay, WildcardOrder,
@@ -266,6 +266,10 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
             access: FileAccess::Local,
             conflicts: Conflicts::Keep,
             inherited: ["uploads".to_owned()].into(),
+            choices: line
+                .setting("conflicts")
+                .map(|list| MergeChoices::parse(list).unwrap().1)
+                .unwrap_or_default(),
         }),
         region: scp_model::settings::region::RegionSettings::of_country(
             line.setting("region").unwrap_or_default(),

@@ -80,6 +80,11 @@ impl Entry {
         }
     }
 
+    /// The entry of a file with this content.
+    pub(super) fn of_text(text: &[u8]) -> Self {
+        Self::File { sha256: Digest(Sha256::digest(text).into()).to_string(), is_executable: false }
+    }
+
     /// Compares contents and ignores modes. Installers change modes freely, so a mode alone is not a change
     /// by the application.
     pub(super) fn has_content_of(&self, other: &Self) -> bool {
@@ -136,6 +141,10 @@ pub(super) struct Manifest {
     /// the change.
     #[serde(default, skip_serializing_if = "Files::is_empty")]
     pub(super) adopted: Files,
+    /// The results of merges by lines, and the replaced files that the user has chosen to keep. They are no sign of a
+    /// self-update.
+    #[serde(default, skip_serializing_if = "Files::is_empty")]
+    pub(super) accepted: Files,
 }
 
 impl Manifest {
@@ -147,6 +156,7 @@ impl Manifest {
             resolved: BTreeMap::new(),
             versions: BTreeMap::new(),
             adopted: Files::new(),
+            accepted: Files::new(),
         });
         if manifest.format != FORMAT {
             return Err(io::Error::other("a later release of the platform has merged these files"));
@@ -161,6 +171,29 @@ impl Manifest {
     /// Whether `found` is a version that the platform may have written at `path`.
     pub(super) fn knows(&self, path: &StoredPath, found: &Entry) -> bool {
         self.versions_of(path).iter().any(|version| version.has_content_of(found))
+    }
+
+    pub(super) fn accepts(&self, path: &StoredPath, found: &Entry) -> bool {
+        self.accepted.get(path).is_some_and(|accepted| accepted.has_content_of(found))
+    }
+
+    /// Whether `found` is what the last merge has made of both sides' lines.
+    pub(super) fn has_combined(&self, path: &StoredPath, found: &Entry) -> bool {
+        self.accepts(path, found) && matches!(self.resolved.get(path), Some(Original::Saved(_)))
+    }
+
+    /// The package's version from which the application's file `found` descends. If a merge was interrupted, that is
+    /// the old one, unless the merge had already written the file.
+    pub(super) fn base_of(&self, path: &StoredPath, found: &Entry) -> &Entry {
+        let versions = self.versions_of(path);
+        let base = if self.has_combined(path, found) { versions.last() } else { versions.first() };
+        base.unwrap_or(&Entry::Absent)
+    }
+
+    /// Whether a merge of `package` changes any of the package's files.
+    pub(super) fn differs_from(&self, package: &Files) -> bool {
+        self.versions.len() != package.len()
+            || package.iter().any(|(path, entry)| self.versions_of(path).iter().any(|old| old != entry))
     }
 
     /// Starts a merge. From now on each path may have the old or the new version.
@@ -198,6 +231,7 @@ impl Manifest {
         self.code = Some(code.into());
         self.adopted
             .retain(|path, before| !before.has_content_of(package.get(path).unwrap_or(&Entry::Absent)));
+        self.accepted.retain(|path, _| package.contains_key(path));
         self.versions = package.into_iter().map(|(path, entry)| (path, vec![entry])).collect();
     }
 }

@@ -5,15 +5,19 @@
 //!  plan ─▶ copy new files to merge/ ─▶ sync ─▶ record both versions ─▶ rename each into place ─▶ sync ─▶ record the package
 //! ```
 //! # Guarantees
-//! - No file that the application wrote is deleted. The losing version of a conflict is saved in the home directory.
+//! - No file that the application wrote is deleted, except for a [proven cache](caches). The losing version of a
+//!   conflict is saved in the home directory.
 //! - A conflict that is refused, and a full share, change nothing.
 //! - After a crash at any point, a merge with either package gives the same result as without the crash.
 //! - A merge back to the package before undoes the resolution of conflicts, so a failed release leaves the files as they were.
-//! - It runs as the sandbox's user, in a `chroot` with nothing but the package and the persistent files.
+//! - It runs as the sandbox's user, in a `chroot` with nothing but the packages and the persistent files.
 
+mod caches;
 mod changes;
+mod lines;
 mod manifest;
 mod plan;
+mod resolve;
 #[cfg(test)]
 mod tests;
 
@@ -32,12 +36,14 @@ use rustix::{
     thread::{CapabilitySet, CapabilitySets, set_capabilities, set_keep_capabilities},
 };
 use scp_host::{context::Context, file::ignore_missing};
-use scp_model::app::persistence::{Conflicts, DIRECTORY, HOME_DIR};
+use scp_model::app::persistence::{Conflicts, DIRECTORY, HOME_DIR, MergeChoices};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::resolve::name_some;
 use self::{
     manifest::{Entry, Files, Manifest, Original, StoredPath, read_json, write_json},
-    plan::{Action, PYTHON_CACHE, Planner, Step, journals},
+    plan::{Action, PYTHON_CACHE, Step, journals},
+    resolve::Resolved,
 };
 use super::confine;
 use crate::tree::{Tree, remove_any, through};
@@ -57,9 +63,6 @@ const STAGING: &str = "merge/staging";
 /// Holds the staged files once all of them are durable, in a directory named after the package.
 const STAGED: &str = "merge/staged";
 const FILE_LIST: &str = "files.json";
-/// Maximum number of conflicts named in an instance's last message, which has little space. The log lists the
-/// rest.
-const CONFLICTS_NAMED_MAX: usize = 5;
 
 /// Runs a [`Merge`] in its `chroot`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -69,6 +72,8 @@ pub(crate) struct MergeJob {
     pub(crate) share: PathBuf,
     pub(crate) owner: u32,
     pub(crate) package: PathBuf,
+    /// The live release's package, for merges by lines.
+    pub(crate) base: Option<PathBuf>,
     pub(crate) operation: Operation,
 }
 
@@ -86,9 +91,10 @@ pub(crate) enum Operation {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Release {
-    /// The digest of the release's package.
+    /// The digest of the release's package, followed by the number of the reinstallation if it is one.
     pub(crate) code: String,
     pub(crate) conflicts: Conflicts,
+    pub(crate) choices: MergeChoices,
     /// A name, unique to this merge, for the directory in which the losing versions of conflicts are saved.
     pub(crate) label: String,
 }
@@ -99,16 +105,20 @@ pub(crate) struct Report {
     pub(crate) notes: Vec<String>,
     /// The reason if the merge was refused, in which case nothing was changed.
     pub(crate) refusal: Option<String>,
+    /// If the merge was refused because the application has updated itself, the files that it has replaced.
+    pub(crate) replaced: Vec<String>,
 }
 
 impl MergeJob {
     /// Runs the job and returns its result as JSON.
     pub(super) fn run(&self) -> io::Result<String> {
         let tree = Tree::without_links(&self.share, Some(self.owner))?.make_dirs(DIRECTORY)?;
-        for (from, name, flags) in [
+        let mut mounts = vec![
             (through(&tree), "tree", MountFlags::empty()),
             (self.package.clone(), "package", MountFlags::RDONLY),
-        ] {
+        ];
+        mounts.extend(self.base.clone().map(|base| (base, "base", MountFlags::RDONLY)));
+        for (from, name, flags) in mounts {
             let at = self.scratch.join(name);
             fs::create_dir(&at)?;
             mount_bind(from, &at)?;
@@ -128,9 +138,14 @@ impl MergeJob {
 
         let tree = Path::new("/tree");
         let package = Path::new("/package");
+        let base = self.base.is_some().then_some(Path::new("/base"));
         Ok(match &self.operation {
-            Operation::Stage(release) => serde_json::to_string(&Merge { tree, package, release }.stage()?),
-            Operation::Merge(release) => serde_json::to_string(&Merge { tree, package, release }.merge()?),
+            Operation::Stage(release) => {
+                serde_json::to_string(&Merge { tree, package, base, release }.stage()?)
+            }
+            Operation::Merge(release) => {
+                serde_json::to_string(&Merge { tree, package, base, release }.merge()?)
+            }
             Operation::ListRoot { id, omitted } => {
                 serde_json::to_string(&changes::written_to_root(tree, id.as_ref(), Path::new("/"), omitted)?)
             }
@@ -147,7 +162,15 @@ fn sync(path: &Path) -> io::Result<()> {
 struct Merge<'a> {
     tree: &'a Path,
     package: &'a Path,
+    base: Option<&'a Path>,
     release: &'a Release,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The live release still serves.
+    Stage,
+    Merge,
 }
 
 /// A merge whose new files are durable.
@@ -173,7 +196,7 @@ impl Merge<'_> {
         let _lock = self.lock()?;
         remove_any(&self.tree.join(STAGED))?;
 
-        let ready = match self.prepare()? {
+        let ready = match self.prepare(Phase::Stage)? {
             Ok(ready) => ready,
             Err(refusal) => return Ok(refusal),
         };
@@ -181,7 +204,7 @@ impl Merge<'_> {
         write_json(&self.tree.join(STAGING).join(FILE_LIST), &ready.files)?;
         fs::create_dir_all(self.tree.join(STAGED))?;
         fs::rename(self.tree.join(STAGING), self.staged())?;
-        Ok(Report { notes: vec![format!("{} files are staged", ready.copies.len())], refusal: None })
+        Ok(Report { notes: vec![format!("{} files are staged", ready.copies.len())], ..Report::default() })
     }
 
     fn merge(&self) -> io::Result<Report> {
@@ -193,19 +216,26 @@ impl Merge<'_> {
         }
 
         let _lock = self.lock()?;
-        let mut ready = match self.prepare()? {
+        let mut ready = match self.prepare(Phase::Merge)? {
             Ok(ready) => ready,
             Err(refusal) => return Ok(refusal),
         };
 
-        let notes = self.record_start(&mut ready)?;
+        // Files that precede the first merge were not compiled from a package.
+        let is_new_build = !ready.manifest.versions.is_empty() && ready.manifest.differs_from(&ready.files);
+        let mut notes = self.record_start(&mut ready)?;
+        if is_new_build {
+            notes.extend(self.clear_caches(&ready.manifest, &ready.files)?);
+        }
+
         self.apply(&ready, ready.steps.len())?;
         sync(self.tree)?;
+        self.prune_texts(&ready.manifest)?;
         ready.manifest.finish_merge(code, ready.files);
         write_json(&self.tree.join(MANIFEST), &ready.manifest)?;
         write_json(&merged, code)?;
         [self.tree.join(STAGING), self.staged()].iter().try_for_each(|dir| remove_any(dir))?;
-        Ok(Report { notes, refusal: None })
+        Ok(Report { notes, ..Report::default() })
     }
 
     fn staged(&self) -> PathBuf {
@@ -228,27 +258,22 @@ impl Merge<'_> {
         Ok(file)
     }
 
-    fn prepare(&self) -> io::Result<Result<Ready, Report>> {
+    fn prepare(&self, phase: Phase) -> io::Result<Result<Ready, Report>> {
         let mut manifest = Manifest::read(&self.tree.join(MANIFEST))?;
         let staging = self.tree.join(STAGING);
         let files = match read_json::<Files>(&self.staged().join(FILE_LIST))? {
             Some(files) => files,
             None => manifest::list(self.package)?,
         };
-        let app = self.tree.join(APP);
 
-        let conflicts = self.release.conflicts;
-        let is_undo = manifest.previous.as_ref() == Some(&self.release.code);
-        let planner =
-            Planner { tree: self.tree, app: &app, manifest: &manifest, package: &files, conflicts, is_undo };
-        let (steps, adopted) = planner.plan()?;
+        let Resolved { steps, texts, adopted, kept } = match self.resolve(&manifest, &files, phase)? {
+            Ok(resolved) => resolved,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
         for (path, before) in adopted {
             manifest.adopted.entry(path).or_insert(before);
         }
-
-        if conflicts == Conflicts::Refuse && steps.iter().any(Step::is_conflict) {
-            return Ok(Err(refusal(&steps)));
-        }
+        manifest.accepted.extend(kept);
 
         remove_any(&staging)?;
         // Use `create_dir_all`: during a failover of the share, `create_dir` can report that the directory it
@@ -277,6 +302,14 @@ impl Merge<'_> {
             copies.insert(path.clone(), copy);
         }
 
+        for (index, (path, text)) in texts.into_iter().enumerate() {
+            let copy = staging.join(format!("{index}.merged"));
+            let permissions = fs::metadata(self.tree.join(APP).join(&path.0))?.permissions();
+            fs::write(&copy, text).inspect_err(|_| drop(remove_any(&staging))).context(path.0.display())?;
+            fs::set_permissions(&copy, permissions)?;
+            copies.insert(path, copy);
+        }
+
         sync(self.tree)?;
         Ok(Ok(Ready { manifest, files, steps, copies }))
     }
@@ -302,14 +335,21 @@ impl Merge<'_> {
         let mut notes = vec![format!("merging the package: {} paths change", ready.steps.len())];
         ready.manifest.start_merge(&self.release.code, &ready.files);
 
-        for step in ready.steps.iter().filter(|step| step.is_conflict()) {
+        for step in ready.steps.iter().filter(|step| step.is_conflict() || step.action == Action::Combine) {
+            if step.action == Action::Combine {
+                ready.manifest.accepted.insert(step.path.clone(), Entry::read(&ready.copies[&step.path])?);
+            } else if step.action == Action::Displace {
+                ready.manifest.accepted.remove(&step.path);
+            }
+
             let path = step.path.0.display();
             let saved = self.saved(&step.path);
             let at = Path::new(HOME_DIR).join(&saved);
             let (original, note) = match step.action {
                 Action::Displace if step.found == Entry::Absent => (Original::Deleted, "is back".to_owned()),
-                Action::Displace => {
-                    let note = format!("is replaced; the application's version is in {}", at.display());
+                Action::Displace | Action::Combine => {
+                    let verb = if step.action == Action::Combine { "merged by lines" } else { "replaced" };
+                    let note = format!("is {verb}; the application's version is in {}", at.display());
                     (Original::Saved(StoredPath(Path::new(HOME).join(saved))), note)
                 }
                 _ if ready.copies.contains_key(&step.path) => {
@@ -360,6 +400,9 @@ impl Merge<'_> {
                 return remove_any(&at).and_then(|()| move_with_journals(&self.tree.join(&original.0), &at));
             }
             (Action::Restore, _) => return remove_any(&at),
+            (Action::Combine, _) if ready.manifest.accepts(&step.path, &step.found) => return Ok(()),
+            // Copy the file: if it were moved, it would look deleted after a crash.
+            (Action::Combine, _) => copy_durably(&at, &saved)?,
             (Action::Displace, _) if step.found != Entry::Absent => move_with_journals(&at, &saved)?,
             // Check again: a task of the old release may have written the file since the plan was made.
             (Action::Replace, _) if ![&step.found, &Entry::Absent].contains(&&Entry::read(&at)?) => {
@@ -388,28 +431,15 @@ fn move_to(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
+fn copy_durably(from: &Path, to: &Path) -> io::Result<()> {
+    to.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::copy(from, to)?;
+    File::open(to)?.sync_all()
+}
+
 /// Moves a file together with its SQLite journals. A database without its journals loses rows, and a database
 /// with another's journals is corrupted.
 fn move_with_journals(from: &Path, to: &Path) -> io::Result<()> {
     move_to(from, to)?;
     journals(from).iter().zip(journals(to)).try_for_each(|(from, to)| ignore_missing(fs::rename(from, to)))
-}
-
-fn refusal(steps: &[Step]) -> Report {
-    let conflicts: Vec<&Step> = steps.iter().filter(|step| step.is_conflict()).collect();
-    let note = |step: &&Step| {
-        let verb = if step.found == Entry::Absent { "deleted" } else { "written" };
-        format!("conflict: the package changes {}, which the application has {verb}", step.path.0.display())
-    };
-
-    let shown = if conflicts.len() > CONFLICTS_NAMED_MAX + 1 { CONFLICTS_NAMED_MAX } else { conflicts.len() };
-    let named = conflicts.iter().take(shown).map(|conflict| conflict.path.0.display().to_string());
-    let more = conflicts.len().checked_sub(shown).filter(|more| *more > 0);
-    let named: Vec<String> = named.chain(more.map(|more| format!("{more} more"))).collect();
-    let refusal = format!(
-        "the package and the application have changed the same files. Add --conflicts package or --conflicts keep; \
-         the other versions are saved. The files: {}",
-        named.join(", ")
-    );
-    Report { notes: conflicts.iter().map(note).collect(), refusal: Some(refusal) }
 }

@@ -4,11 +4,12 @@
 //! |---|---|---|
 //! | never had it, or left it unchanged | anything | it stays |
 //! | added, changed or removed it | left it, or did the same | the package's version |
+//! | changed it, or added it to a directory | deleted it, or that directory | it stays deleted |
 //! | added, changed or removed it | changed it differently | a conflict |
 //! | takes back a change that the application had made first | anything | it stays |
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
 };
@@ -20,6 +21,9 @@ use super::manifest::{Entry, Files, Manifest, Original, StoredPath, list};
 /// Python rewrites the files in these directories whenever their sources look newer.
 pub(super) const PYTHON_CACHE: &str = "__pycache__";
 
+/// The winner at single paths. Where it is the package, its version is installed even if it is unchanged or was deleted.
+pub(super) type Chosen = BTreeMap<StoredPath, Conflicts>;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     /// Replaces the entry with the package's version, or deletes it if the package has none.
@@ -29,6 +33,8 @@ pub(super) enum Action {
     Displace,
     /// Resolves a conflict for the application: its version stays, and the package's version is saved separately.
     Keep,
+    /// Saves a copy of the application's version, and replaces it with a text that has both sides' changes.
+    Combine,
     /// Restores the application's version, which the last merge replaced.
     Restore,
 }
@@ -53,6 +59,7 @@ pub(super) struct Planner<'a> {
     pub(super) manifest: &'a Manifest,
     pub(super) package: &'a Files,
     pub(super) conflicts: Conflicts,
+    pub(super) chosen: &'a Chosen,
     /// Whether this merge returns to the package that the last merge replaced.
     pub(super) is_undo: bool,
 }
@@ -94,12 +101,14 @@ impl Planner<'_> {
     /// The steps, each directory before its contents, and the new entries of [`Manifest::adopted`].
     pub(super) fn plan(&self) -> io::Result<(Vec<Step>, Files)> {
         let all: BTreeSet<&StoredPath> = self.manifest.versions.keys().chain(self.package.keys()).collect();
-        let changed = all.iter().filter(|path| self.is_changed(path));
+        let changed =
+            all.iter().filter(|path| self.is_changed(path) || self.is_taken(path) || self.can_restore(path));
         let affected: BTreeSet<&Path> = changed.flat_map(|path| path.0.ancestors()).collect();
         let mut steps = Vec::new();
 
         let mut below = None::<(PathBuf, Below)>;
         let mut restored = None::<&Path>;
+        let mut deleted = None::<&Path>;
         let mut adopted = Files::new();
         for path in all {
             if restored.is_some_and(|dir| path.0.starts_with(dir)) {
@@ -118,7 +127,15 @@ impl Planner<'_> {
                 Some(_) => {}
                 None if affected.contains(path.0.as_path()) => {
                     let found = Entry::read(&self.app.join(&path.0))?;
-                    let action = self.decide(path, &found)?;
+                    let is_in_deleted = deleted.is_some_and(|dir| path.0.starts_with(dir));
+                    let stays_deleted = found == Entry::Absent
+                        && (is_in_deleted || self.was_deleted(path))
+                        && !self.is_taken(path)
+                        && !self.can_restore(path);
+                    let action = if stays_deleted { None } else { self.decide(path, &found)? };
+                    if stays_deleted && !is_in_deleted {
+                        deleted = Some(&path.0);
+                    }
 
                     let app_made_same_change = found.has_content_of(wanted)
                         && !self.manifest.knows(path, &found)
@@ -147,6 +164,16 @@ impl Planner<'_> {
         self.manifest.versions_of(path).iter().any(|old| old != self.wanted(path))
     }
 
+    fn is_taken(&self, path: &StoredPath) -> bool {
+        self.chosen.get(path) == Some(&Conflicts::Package)
+    }
+
+    /// Whether it was the application that removed an absent path.
+    fn was_deleted(&self, path: &StoredPath) -> bool {
+        let is_own = !self.manifest.knows(path, &Entry::Absent) || self.manifest.adopted.contains_key(path);
+        is_own && !is_cache(&path.0)
+    }
+
     /// Whether the application's version of a file can be restored: this merge rolls back the merge that
     /// replaced it, and the saved version still exists.
     fn can_restore(&self, path: &StoredPath) -> bool {
@@ -165,26 +192,32 @@ impl Planner<'_> {
     fn decide(&self, path: &StoredPath, found: &Entry) -> io::Result<Option<Action>> {
         let wanted = self.wanted(path);
 
-        if self.can_restore(path) && (*found == Entry::Absent || self.is_untouched(path, found)?) {
+        let is_as_merged = *found == Entry::Absent || self.manifest.has_combined(path, found);
+        if self.can_restore(path) && (is_as_merged || self.is_untouched(path, found)?) {
             return Ok(Some(Action::Restore));
         }
-        if self.manifest.adopted.get(path).is_some_and(|before| before.has_content_of(wanted)) {
+
+        let is_taken_back =
+            self.manifest.adopted.get(path).is_some_and(|before| before.has_content_of(wanted));
+        let is_unchanged_file = *wanted != Entry::Directory && !self.is_changed(path);
+        if (is_taken_back || is_unchanged_file) && !self.is_taken(path) {
             return Ok(None);
         }
 
         let undoes_keep = self.is_undo && matches!(self.manifest.resolved.get(path), Some(Original::Kept));
-        if undoes_keep && !self.is_untouched(path, found)? {
+        if undoes_keep && !self.is_taken(path) && !self.is_untouched(path, found)? {
             return Ok(None);
         }
 
+        let winner = self.chosen.get(path).copied().unwrap_or(self.conflicts);
         Ok(match (found, wanted) {
             _ if found == wanted => None,
-            // The application has deleted this directory. That is no conflict in itself; files in it that the
-            // package changed are decided separately.
-            (Entry::Absent, _) if !self.is_changed(path) => None,
+            // The application has deleted a directory of compiled Python. Files in it that the package changed are
+            // decided separately.
+            (Entry::Absent, _) if !self.is_changed(path) && !self.is_taken(path) => None,
             (Entry::Directory, Entry::Absent) => Some(Action::RemoveIfEmpty),
             _ if found.has_content_of(wanted) || self.is_untouched(path, found)? => Some(Action::Replace),
-            _ if self.conflicts == Conflicts::Package => Some(Action::Displace),
+            _ if winner == Conflicts::Package => Some(Action::Displace),
             _ => Some(Action::Keep),
         })
     }

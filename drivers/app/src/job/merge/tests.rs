@@ -28,9 +28,39 @@ impl Site {
     }
 
     fn with<T>(&self, name: &str, conflicts: Conflicts, work: impl FnOnce(&Merge<'_>) -> io::Result<T>) -> T {
-        let release = Release { code: name.into(), conflicts, label: name.into() };
+        let release =
+            Release { code: name.into(), conflicts, choices: MergeChoices::default(), label: name.into() };
         let (tree, package) = (self.0.path().join("tree"), self.0.path().join(name));
-        work(&Merge { tree: &tree, package: &package, release: &release }).unwrap()
+        work(&Merge { tree: &tree, package: &package, base: None, release: &release }).unwrap()
+    }
+
+    /// Sets up a test with its own old package.
+    fn of(old: &str, new: &str, script: &str) -> Self {
+        let site = Self(tempfile::tempdir().unwrap());
+        site.sh(&format!("mkdir tree old new; (cd old; {old}); (cd new; {new})"));
+        site.merge("old", Conflicts::Refuse);
+        site.sh(&format!("cd tree/app; {script}"));
+        site
+    }
+
+    /// Stages the package `name` beside `live`, and merges it unless that is refused, as a rollout does.
+    fn push(&self, live: &str, name: &str, list: &str) -> Report {
+        let (conflicts, choices) = MergeChoices::parse(list).unwrap();
+        let code = if live == name { format!("{name}-1") } else { name.into() };
+        let release = Release { code, conflicts, choices, label: name.into() };
+        let [tree, package, base] = ["tree", name, live].map(|dir| self.0.path().join(dir));
+
+        let stage = Merge { tree: &tree, package: &package, base: Some(&base), release: &release };
+        let staged = stage.stage().unwrap();
+        if staged.refusal.is_some() || !staged.replaced.is_empty() {
+            return staged;
+        }
+        Merge { base: None, ..stage }.merge().unwrap()
+    }
+
+    /// The words of these files of the application.
+    fn read(&self, files: &str) -> String {
+        self.sh(&format!("cd tree/app; cat {files} | xargs"))
     }
 
     fn merge(&self, name: &str, conflicts: Conflicts) -> Report {
@@ -100,11 +130,9 @@ fn conflicts_are_refused_with_their_names_and_nothing_changes() {
     let site = Site::new(NEW, CONFLICTING);
     let before = site.files("tree/app");
 
-    for report in [site.with("new", Conflicts::Refuse, |it| it.stage()), site.merge("new", Conflicts::Refuse)]
-    {
-        let refusal = report.refusal.unwrap();
-        assert!(refusal.ends_with("gone/b.php, index.php, lib/a.php, lib/new.php, was-dir"), "{refusal}");
-    }
+    assert_eq!(site.with("new", Conflicts::Refuse, |it| it.stage()).replaced, ["gone/b.php", "index.php"]);
+    let refusal = site.merge("new", Conflicts::Refuse).refusal.unwrap();
+    assert!(refusal.ends_with("gone/b.php, index.php, lib/new.php, was-dir"), "{refusal}");
     assert_eq!(site.files("tree/app"), before);
 }
 
@@ -145,7 +173,7 @@ fn a_database_with_rows_in_its_journal_is_a_conflict_and_stays_with_that_journal
 fn a_file_that_is_written_during_the_merge_is_saved() {
     let site = Site::new(NEW, "true");
     site.with("new", Conflicts::Refuse, |it| {
-        let ready = it.prepare()?.unwrap();
+        let ready = it.prepare(Phase::Merge)?.unwrap();
         site.sh("echo late > tree/app/index.php");
         it.apply(&ready, ready.steps.len())
     });
@@ -177,7 +205,7 @@ fn a_merge_that_is_interrupted_at_any_step_can_be_finished_or_undone() {
     {
         let whole = Site::new(NEW, script);
         let before = whole.files("tree/app");
-        let steps = whole.with("new", conflicts, |it| Ok(it.prepare()?.unwrap().steps.len()));
+        let steps = whole.with("new", conflicts, |it| Ok(it.prepare(Phase::Merge)?.unwrap().steps.len()));
         whole.merge("new", conflicts);
 
         let after = whole.files("tree/app");
@@ -186,7 +214,7 @@ fn a_merge_that_is_interrupted_at_any_step_can_be_finished_or_undone() {
             {
                 let site = Site::new(NEW, script);
                 site.with("new", Conflicts::Package, |it| {
-                    let mut ready = it.prepare()?.unwrap();
+                    let mut ready = it.prepare(Phase::Merge)?.unwrap();
                     it.record_start(&mut ready)?;
                     it.apply(&ready, count)
                 });
@@ -210,4 +238,110 @@ fn the_first_format_of_the_manifest_is_read() {
 
     fs::write(&path, stored.replace(":1,", ":2,")).unwrap();
     assert!(Manifest::read(&path).is_err());
+}
+
+fn with_installer(version: u32) -> String {
+    format!(
+        "mkdir setup; echo {version} | tee index.php install.php setup/a.php setup/{version}.php; \
+         printf 'v{version}\\na\\nb\\nc\\n' > rules.txt"
+    )
+}
+
+const INSTALLED: &str = "rm -r install.php setup; echo own >> rules.txt";
+
+#[test]
+fn a_deleted_installer_stays_deleted_and_text_is_merged_by_lines() {
+    for list in ["refuse", "package", "keep"] {
+        let site = Site::of(&with_installer(1), &with_installer(2), INSTALLED);
+        assert_eq!(site.push("old", "new", list).refusal, None);
+        assert_eq!(site.sh("ls tree/app | xargs"), "index.php rules.txt", "{list}");
+        assert_eq!(site.read("index.php rules.txt"), "2 v2 a b c own");
+        assert_eq!(site.read("../home/conflicts/new/rules.txt"), "v1 a b c own");
+
+        // The live release returns after a failed one without the other's package, and keeps a later line.
+        site.sh("echo later >> tree/app/rules.txt");
+        site.merge("old", Conflicts::Keep);
+        assert_eq!(site.sh("ls tree/app | xargs"), "index.php rules.txt", "{list}");
+        assert_eq!(site.read("index.php rules.txt"), "1 v1 a b c own later");
+    }
+}
+
+#[test]
+fn a_merge_by_lines_that_is_interrupted_can_be_finished_or_undone() {
+    for count in 0..=2 {
+        for (name, expected) in [("new", "2 v2 a b c own"), ("old", "1 v1 a b c own")] {
+            let site = Site::of(&with_installer(1), &with_installer(2), INSTALLED);
+            let base = site.0.path().join("old");
+            site.with("new", Conflicts::Refuse, |merge| {
+                let merge = Merge { base: Some(&base), ..*merge };
+                let mut ready = merge.prepare(Phase::Merge)?.unwrap();
+                merge.record_start(&mut ready)?;
+                merge.apply(&ready, count)
+            });
+            assert_eq!(site.merge(name, Conflicts::Refuse).refusal, None);
+            assert_eq!(site.read("*"), expected, "{name} after {count} steps");
+        }
+    }
+}
+
+#[test]
+fn what_remains_is_decided_file_by_file() {
+    let site = Site::of(
+        "echo 1 | tee a.ini b.ini c.ini",
+        "echo 2 | tee a.ini b.ini c.ini",
+        "echo own | tee a.ini b.ini; rm c.ini",
+    );
+    assert!(site.push("old", "new", "keep:a.ini").refusal.unwrap().ends_with("The files: b.ini"));
+    assert_eq!(site.push("old", "new", "keep:a.ini,package:b.ini,package:c.ini").refusal, None);
+    assert_eq!(site.read("a.ini b.ini c.ini"), "own 2 2");
+}
+
+#[test]
+fn a_cache_goes_with_its_build_and_an_upload_stays() {
+    let written = "mkdir -p var/cache/uploads .next/server/routes dist; echo own | tee var/cache/page.html \
+                   var/cache/scan.pdf var/cache/uploads/form.html dist/form.html .next/server/routes/a.html .next/server/index.html";
+    let build = |id| {
+        format!("mkdir -p .next/server; echo {id} > .next/BUILD_ID; echo built > .next/server/index.html")
+    };
+    let site = Site::of(&build(1), &build(2), written);
+    assert_eq!(site.push("old", "new", "refuse").refusal, None);
+
+    let with_own = |dir| site.sh(&format!("cd tree/{dir}; grep -rl own . | LC_ALL=C sort | xargs"));
+    assert_eq!(with_own("app"), "./dist/form.html ./var/cache/scan.pdf ./var/cache/uploads/form.html");
+    assert_eq!(with_own("home/conflicts/new"), "./.next/server/index.html ./var/cache/page.html");
+    assert_eq!(site.read(".next/server/index.html"), "built");
+}
+
+#[test]
+fn after_a_self_update_a_push_installs_its_whole_version_or_is_refused() {
+    let old = "echo 1 | tee core.txt forms.txt help.txt config.php install.php";
+    let updated = "echo 2 | tee core.txt forms.txt; echo own > config.php; rm help.txt install.php";
+    for (name, refused, expected) in
+        [("new", &["refuse", "keep"][..], "1.1 1 1 own"), ("old", &["refuse"][..], "1 1 1 own")]
+    {
+        let site = Site::of(old, &format!("{old}; echo 1.1 > core.txt"), updated);
+        for list in refused {
+            assert_eq!(site.push("old", name, list).replaced, ["core.txt", "forms.txt"], "{name} {list}");
+        }
+        assert_eq!(site.read("core.txt forms.txt"), "2 2");
+
+        site.push("old", name, "package");
+        assert_eq!(site.read("core.txt forms.txt help.txt config.php"), expected);
+        assert_eq!(
+            site.sh(&format!("test ! -e tree/app/install.php; cat tree/home/conflicts/{name}/forms.txt")),
+            "2"
+        );
+    }
+}
+
+#[test]
+fn patches_that_were_kept_once_are_no_self_update() {
+    let old = "echo 1 | tee a.php b.php index.php";
+    let site = Site::of(old, &format!("{old}; echo 2 > index.php"), "echo own | tee a.php b.php");
+    assert_eq!(site.push("old", "new", "refuse").replaced, ["a.php", "b.php"]);
+
+    site.push("old", "new", "keep:a.php,keep:b.php");
+    assert_eq!(site.read("*"), "own own 2");
+    site.push("new", "old", "refuse");
+    assert_eq!(site.read("*"), "own own 1");
 }

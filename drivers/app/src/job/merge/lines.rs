@@ -1,0 +1,73 @@
+//! Merges a text file that the package and the application have both changed.
+//!
+//! That needs the old package's text, of which the manifest has only the digest. The job that stages a release has the live
+//! release's package, and stores both packages' texts on the share. The merge itself, and a merge back, find them there.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read},
+    path::{Path, PathBuf},
+};
+
+use scp_host::file::names;
+
+use super::{
+    Merge,
+    manifest::{Entry, Manifest, StoredPath},
+};
+
+/// Texts of packages, each named by its digest.
+const TEXTS: &str = "merge/texts";
+/// Maximum size of a text. The time of a comparison can grow with the square of the number of lines.
+const TEXT_BYTES_MAX: u64 = 512 << 10;
+
+impl Merge<'_> {
+    /// Returns the text with both sides' changes, or `None` if they overlap, or if a version is missing or is no text.
+    pub(super) fn merge_lines(&self, path: &StoredPath, old: &Entry) -> io::Result<Option<Vec<u8>>> {
+        let in_base = self.base.map(|base| base.join(&path.0));
+        let is_old = |file: &PathBuf| Entry::read(file).is_ok_and(|entry| entry.has_content_of(old));
+        let Some(old_file) = self.text_file(old).into_iter().chain(in_base).find(is_old) else {
+            return Ok(None);
+        };
+
+        let Some(old) = read_text(&old_file)? else { return Ok(None) };
+        let Some(own) = read_text(&self.tree.join(super::APP).join(&path.0))? else { return Ok(None) };
+        let Some(new) = read_text(&self.package.join(&path.0))? else { return Ok(None) };
+        let Ok(merged) = diffy::merge_bytes(&old, &own, &new) else { return Ok(None) };
+
+        fs::create_dir_all(self.tree.join(TEXTS))?;
+        for text in [old, new] {
+            let file = self.text_file(&Entry::of_text(&text)).expect("a text is a file");
+            fs::write(file, text)?;
+        }
+        Ok(Some(merged))
+    }
+
+    /// Deletes the texts that belong to neither package of the merge that `manifest` has started.
+    pub(super) fn prune_texts(&self, manifest: &Manifest) -> io::Result<()> {
+        let dir = self.tree.join(TEXTS);
+        let versions = manifest.accepted.keys().flat_map(|path| manifest.versions_of(path));
+        let needed: Vec<PathBuf> = versions.filter_map(|version| self.text_file(version)).collect();
+
+        for name in names(&dir)? {
+            let file = dir.join(name);
+            if !needed.contains(&file) {
+                crate::tree::remove_any(&file)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn text_file(&self, entry: &Entry) -> Option<PathBuf> {
+        let Entry::File { sha256, .. } = entry else { return None };
+        Some(self.tree.join(TEXTS).join(sha256))
+    }
+}
+
+fn read_text(file: &Path) -> io::Result<Option<Vec<u8>>> {
+    let mut text = Vec::new();
+    File::open(file)?.take(TEXT_BYTES_MAX + 1).read_to_end(&mut text)?;
+
+    let is_text = text.len() as u64 <= TEXT_BYTES_MAX && !text.contains(&0);
+    Ok(is_text.then_some(text))
+}

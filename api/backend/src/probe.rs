@@ -8,7 +8,10 @@ use std::{
 };
 
 use scp_model::{
-    Digest, Name, ResourceId, Text, VmId, app::InstanceKey, site::Route, verdict::traffic::Traffic,
+    Digest, Name, ResourceId, Text, VmId,
+    app::{InstanceKey, baseline::PageState},
+    site::Route,
+    verdict::traffic::{PopularPage, Traffic},
 };
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +58,8 @@ pub enum Target {
     Member { pool: String, backend: String },
     /// Returns what the node's router has seen of visitors' requests.
     Traffic,
+    /// Returns what the node knows about the pages of an application's live release.
+    LivePages(ResourceId),
 }
 
 /// Whether a server should be able to connect to a published address.
@@ -121,6 +126,14 @@ pub enum Outcome {
     Refused(scp_model::verdict::DatabaseRefusal),
     /// The host name is new, and the router has no certificate for it yet.
     CertificateAwaited,
+    LivePages(LivePages),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LivePages {
+    pub popular: Vec<PopularPage>,
+    /// When the release's last instance on the node was stopped, in microseconds since 1970, and how its first page answered then.
+    pub last_answer: Option<(u64, Option<PageState>)>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

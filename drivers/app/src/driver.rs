@@ -263,6 +263,9 @@ impl Instances {
         for name in names(&data.join("ids"))?.into_iter().filter(is_gone) {
             fs::remove_file(data.join("ids").join(name))?;
         }
+        for name in names(&self.config.last_answers())?.into_iter().filter(is_gone) {
+            fs::remove_file(self.config.last_answers().join(name))?;
+        }
         for name in names(logs)?.into_iter().filter(is_gone) {
             fs::remove_dir_all(logs.join(name))?;
         }
@@ -274,6 +277,11 @@ impl Instances {
     /// Appends a message from the platform to an application's log.
     pub fn note(&self, app: ResourceId, source: &str, text: &str) {
         logs::Log::of_node(&self.config.logs.join(app.to_string()), source).note(text);
+    }
+
+    /// How the application's first page answered when its last instance on this node was stopped.
+    pub fn last_answer(&self, app: ResourceId) -> Option<crate::LastAnswer> {
+        read_json(&self.config.last_answers().join(app.to_string())).ok().flatten()
     }
 
     pub fn spool(&self) -> crate::Spool {

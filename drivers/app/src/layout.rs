@@ -107,6 +107,8 @@ pub struct Inputs {
     /// MTU of the instance's NIC.
     #[serde(default)]
     pub mtu: u32,
+    #[serde(default)]
+    pub baseline: scp_model::app::baseline::Baseline,
 }
 
 /// How to reach the file system of a share on its server.
@@ -234,6 +236,11 @@ impl Config {
     pub(crate) fn active(&self) -> PathBuf {
         self.run.join("active.json")
     }
+
+    /// The directory with each application's [`LastAnswer`](crate::LastAnswer).
+    pub(crate) fn last_answers(&self) -> PathBuf {
+        self.run.join("last-answers")
+    }
 }
 
 /// The files of one instance.
@@ -285,6 +292,11 @@ impl Paths {
 
     pub(crate) fn service_facts(&self) -> PathBuf {
         self.run.join("services.json")
+    }
+
+    /// Exists once the instance's pages have passed the comparison with its predecessor's.
+    pub(crate) fn compared(&self) -> PathBuf {
+        self.run.join("compared")
     }
 
     pub(crate) fn heartbeat(&self) -> PathBuf {

@@ -71,6 +71,7 @@ pub use layout::{City, Config, Inputs, Limits, LocalShare};
 pub use roots::{RootBuild, can_build_roots};
 pub use runtime::installed::{packages, runtimes};
 pub use spool::{Mail, MailId, MailReplica, Spool};
+pub use supervisor::comparison::LastAnswer;
 
 /// Runs this process as a supervisor (`app-instance`) or a job (`app-job`), if the arguments name one. Must
 /// be called before any thread is started.

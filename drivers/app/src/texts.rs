@@ -5,6 +5,7 @@ scp_model::catalogue! {
     app_has_updated_itself(count, files) = "the application has replaced {count} files of its package, as an updater does, so two versions would be mixed. Add --conflicts package to install the whole package, or --conflicts keep:PATH,keep:PATH for changes of your own. The files: {files}";
     member_trouble(service, trouble) = "service {service} {trouble}";
     member_not_ready(service) = "service {service} is not ready yet";
+    page_worked_before(why) = "{why}, but worked in the previous release";
     member_is_unhealthy(why) = "is unhealthy: {why}";
     member_has_failed(why) = "has failed: {why}";
     member_keeps_crashing(why) = "keeps crashing: {why}";

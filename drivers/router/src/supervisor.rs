@@ -15,7 +15,11 @@ use scp_host::{
     supervisor::Supervised,
     watchdog::{PROBE_INTERVAL, Watchdog},
 };
-use scp_model::{NodeId, site::routing::Routing, verdict::traffic::Traffic};
+use scp_model::{
+    NodeId,
+    site::routing::Routing,
+    verdict::traffic::{PopularPage, Traffic},
+};
 use serde::de::DeserializeOwned;
 use tokio::{
     sync::Mutex,
@@ -124,6 +128,10 @@ impl Router {
     /// Returns the record of each pool's recent requests. It fails with a router of release 0.4, which keeps none.
     pub async fn traffic(&self) -> io::Result<BTreeMap<String, Traffic>> {
         self.query("traffic").await
+    }
+
+    pub async fn popular_pages(&self, pool: String) -> io::Result<Vec<PopularPage>> {
+        self.query(&format!("popular {pool}")).await
     }
 
     async fn query<T: DeserializeOwned + Default>(&self, line: &str) -> io::Result<T> {

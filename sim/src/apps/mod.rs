@@ -130,6 +130,7 @@ impl Applications {
             origin: None,
             persistence: None,
             region: Default::default(),
+            accepts_worse: false,
         }
     }
 

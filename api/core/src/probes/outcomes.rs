@@ -197,6 +197,7 @@ impl Outcomes {
                 | Outcome::CertificateExpired
                 | Outcome::CertificateUnfit
                 | Outcome::CertificateAwaited
+                | Outcome::LivePages(_)
                 | Outcome::Traffic(_),
             ) => no_result(),
         }

@@ -202,6 +202,9 @@ async fn failure(app: &Application, release: Option<u64>, why: String, client: &
         _ => what,
     });
     error.why.extend(why.lines().map(str::to_owned));
+    if app.spec.release.is_some() && why.contains("GET /") && why.contains(" returned ") {
+        error.why.push(texts::push_again_to_accept().colon(&"--accept").into());
+    }
 
     if app.spec.release.is_none()
         && let Some(share) = app.spec.persistent_share.as_ref()
@@ -289,15 +292,16 @@ impl<'a> Progress<'a> {
         }
 
         let release = app.spec.releases.iter().find(|release| Some(release.number) == self.release);
-        let is_preparing =
-            release.is_some_and(|release| matches!(release.phase.as_str(), "building" | "preparing"));
+        let is_preparing = release
+            .is_some_and(|release| matches!(release.phase.as_str(), "building" | "preparing" | "starting"));
 
         if self.read_at.is_some_and(|at| at.elapsed() >= logs::POLL || *verdict == Verdict::Reached) {
             // Ignore errors in reading the log, because the rollout does not depend on it.
             let lines = self.tail.next(self.host).await.unwrap_or_default();
             let is_shown = |line: &&v1::AppLogLine| match line.source.as_str() {
                 "stage" => line.text.contains("warning: "),
-                source => ["build", "release"].contains(&source),
+                "build" | "release" => true,
+                _ => line.text.starts_with("[scp] warning: GET "),
             };
             for line in lines.iter().filter(is_shown) {
                 self.host.say(format!("  {}", logs::brief(line)));

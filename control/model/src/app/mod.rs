@@ -16,6 +16,7 @@
 //! | [`serving`] | which of its files are not served |
 //! | [`settings`] | what an administrator sets once for the city |
 
+pub mod baseline;
 pub mod cron;
 pub mod logins;
 pub mod order;
@@ -142,6 +143,9 @@ pub struct Template {
     pub persistence: Option<Persistence>,
     #[serde(default, with = "Since::<5>")]
     pub region: RegionSettings,
+    /// The release gets requests even if its pages answer worse than its [predecessor's](baseline).
+    #[serde(default, with = "Since::<5>")]
+    pub accepts_worse: bool,
 }
 
 impl Template {
@@ -159,6 +163,7 @@ impl Template {
             origin: None,
             persistence: None,
             region: RegionSettings::default(),
+            accepts_worse: false,
         }
     }
 

@@ -8,7 +8,11 @@ use hyper::{HeaderMap, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use scp_model::{
     Text,
-    app::{HealthKind, PORT, Runtime, persistence::FRONT_PORT},
+    app::{
+        HealthKind, PORT, Runtime,
+        baseline::{Baseline, PageState},
+        persistence::FRONT_PORT,
+    },
     message,
     site::Route,
     texts,
@@ -17,7 +21,7 @@ use scp_model::{
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
-    Instance, Prepared,
+    Instance, Prepared, comparison,
     net::{self, TcpState},
     relay,
 };
@@ -27,6 +31,8 @@ use crate::runtime::url_path;
 pub(super) const PROCESS_SETTLES_AFTER: Duration = Duration::from_secs(2);
 
 const FRAMES_MAX: usize = 64;
+/// Enough of a page to recognise an announcement of maintenance.
+const BODY_BYTES_MAX: usize = 256 << 10;
 const NEXT_FRAME_WITHIN: Duration = Duration::from_millis(100);
 
 /// The result of a health check, with a sentence that gives the reason.
@@ -40,10 +46,17 @@ pub(super) enum Verdict {
     Silent(Text),
 }
 
-struct Answer {
-    status: StatusCode,
+pub(super) struct Answer {
+    pub(super) status: StatusCode,
     headers: HeaderMap,
-    is_empty: bool,
+    /// The start of the body, without leading blanks.
+    pub(super) body: Vec<u8>,
+}
+
+impl Answer {
+    pub(super) fn state(&self) -> PageState {
+        PageState::of(self.status.as_u16(), &self.body)
+    }
 }
 
 /// How far a check goes.
@@ -51,12 +64,19 @@ struct Answer {
 pub(super) enum Depth {
     /// Any response shows that a running process is alive.
     FirstResponse,
-    /// A new instance has to serve the page to which it redirects.
+    /// A new instance has to serve the page to which it redirects, and those that its predecessor has served.
     Redirects,
 }
 
 /// Runs one health check, without a timeout.
 pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth) -> Verdict {
+    match check_process(instance, prepared, depth).await {
+        Verdict::Good if depth == Depth::Redirects => comparison::check(instance, prepared).await,
+        verdict => verdict,
+    }
+}
+
+async fn check_process(instance: &Instance, prepared: &Prepared, depth: Depth) -> Verdict {
     let program = &instance.spec.order.program;
     if program.health.kind == HealthKind::Process {
         tokio::time::sleep(PROCESS_SETTLES_AFTER).await;
@@ -89,7 +109,7 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth
 
     let path = match &program.health.kind {
         HealthKind::Port | HealthKind::Process => return Verdict::Good,
-        HealthKind::Automatic => format!("{prefix}/"),
+        HealthKind::Automatic => first_page(instance),
         HealthKind::Http { path } if path.starts_with(&format!("{prefix}/")) => path.clone(),
         HealthKind::Http { path } => format!("{prefix}/{}", path.trim_start_matches('/')),
     };
@@ -97,34 +117,61 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth
     check_page(instance, prepared, &path, depth).await
 }
 
+pub(super) fn first_page(instance: &Instance) -> String {
+    format!("{}/", url_path(&instance.spec.order.program.prefix).unwrap_or_default())
+}
+
 /// Requests a page, and follows its redirects if `depth` says so.
 async fn check_page(instance: &Instance, prepared: &Prepared, path: &str, depth: Depth) -> Verdict {
     let mut trail = start_trail(instance, path);
-    loop {
-        let answer = match get(instance, prepared, &trail).await {
-            Ok(answer) => answer,
-            Err(verdict) => return verdict,
-        };
+    let answer = match depth {
+        Depth::FirstResponse => get(instance, prepared, &trail).await,
+        Depth::Redirects => follow(instance, prepared, &mut trail).await,
+    };
+    let answer = match answer {
+        Ok(answer) => answer,
+        Err(Verdict::Broken(_)) if *instance.baseline() == Baseline::Accepted => return Verdict::Good,
+        Err(verdict) => return verdict,
+    };
 
+    match check_answer(instance, &trail, &answer) {
+        Verdict::Bad(_) | Verdict::Broken(_)
+            if depth == Depth::Redirects && instance.excuses(path, &answer) =>
+        {
+            Verdict::Good
+        }
+        verdict => verdict,
+    }
+}
+
+/// Follows a page's redirects within the application, and returns the last answer. A loop is [`Verdict::Broken`].
+pub(super) async fn follow(
+    instance: &Instance,
+    prepared: &Prepared,
+    trail: &mut Trail,
+) -> Result<Answer, Verdict> {
+    let start = trail.path().to_owned();
+    loop {
+        let answer = get(instance, prepared, trail).await?;
         let location = answer.headers.get(header::LOCATION).and_then(|location| location.to_str().ok());
-        let should_follow = answer.status.is_redirection() && depth == Depth::Redirects;
         let location = match location {
-            Some(location) if should_follow => location,
-            _ => return check_answer(instance, &trail, &answer),
+            Some(location) if answer.status.is_redirection() => location,
+            _ => return Ok(answer),
         };
 
         let cookies =
             answer.headers.get_all(header::SET_COOKIE).iter().filter_map(|value| value.to_str().ok());
-        match trail.turn(location, cookies) {
+        let turn = trail.turn(location, cookies);
+        match turn {
             Turn::Follow => {}
-            Turn::Leave => return Verdict::Good,
-            Turn::Loop => return Verdict::Broken(message::page_redirects_endlessly(path).text()),
+            Turn::Leave => return Ok(answer),
+            Turn::Loop => return Err(Verdict::Broken(message::page_redirects_endlessly(&start).text())),
         }
     }
 }
 
 /// Starts at a path of the application's first host name.
-fn start_trail(instance: &Instance, path: &str) -> Trail {
+pub(super) fn start_trail(instance: &Instance, path: &str) -> Trail {
     let order = &instance.spec.order;
     let prefix = url_path(&order.program.prefix).unwrap_or_default();
     let route = |host: &String| Route { host: host.replace('*', "www"), path: prefix.to_string() };
@@ -139,7 +186,7 @@ fn start_trail(instance: &Instance, path: &str) -> Trail {
 
 fn check_answer(instance: &Instance, trail: &Trail, answer: &Answer) -> Verdict {
     let program = &instance.spec.order.program;
-    let Answer { status, is_empty, .. } = *answer;
+    let status = answer.status;
     let path = trail.path();
     let is_automatic = program.health.kind == HealthKind::Automatic;
     if status == StatusCode::INTERNAL_SERVER_ERROR {
@@ -151,7 +198,7 @@ fn check_answer(instance: &Instance, trail: &Trail, answer: &Answer) -> Verdict 
         Verdict::Good
     } else if status.is_client_error() && !is_automatic {
         Verdict::Bad(texts::get_returned(&path, &status))
-    } else if is_automatic && program.runtime == Runtime::Php && status == StatusCode::OK && is_empty {
+    } else if is_automatic && program.runtime == Runtime::Php && answer.state() == PageState::Empty {
         Verdict::Bad(texts::get_returned_empty_page(&path))
     } else {
         Verdict::Good
@@ -196,20 +243,24 @@ async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, trail: &Trail) -> 
     let answer = async {
         let response = sender.send_request(request).await.map_err(io::Error::other)?;
         let (head, mut body) = response.into_parts();
-        let mut is_empty = true;
+        let mut start = Vec::new();
 
         // Read all of an ordinary page, so that the server logs no broken connection, but not all of an
         // endless stream.
         let mut patience = Duration::MAX;
         for _ in 0..FRAMES_MAX {
             let Ok(Some(Ok(frame))) = tokio::time::timeout(patience, body.frame()).await else { break };
-            is_empty &= frame.data_ref().is_none_or(|data| data.trim_ascii().is_empty());
-            if !is_empty {
+            if start.len() < BODY_BYTES_MAX
+                && let Some(data) = frame.data_ref()
+            {
+                start.extend_from_slice(if start.is_empty() { data.trim_ascii_start() } else { &data[..] });
+            }
+            if !start.is_empty() {
                 patience = NEXT_FRAME_WITHIN;
             }
         }
 
-        Ok(Answer { status: head.status, headers: head.headers, is_empty })
+        Ok(Answer { status: head.status, headers: head.headers, body: start })
     };
 
     let drive = async {

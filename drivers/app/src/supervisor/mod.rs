@@ -6,6 +6,7 @@
 //! ```
 
 pub(crate) mod city;
+pub(crate) mod comparison;
 pub(crate) mod dns;
 mod earlier_roots;
 mod front;
@@ -171,6 +172,7 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
                 None
             }
             _ = terminate.recv() => {
+                comparison::leave_last_answer(instance, prepared).await;
                 web::stop(instance, prepared).await;
                 // Kill the processes first, so that their last output is logged before "stopped".
                 prepared.sandbox.kill_processes().await;
@@ -383,6 +385,11 @@ async fn until_broken(instance: &Instance, prepared: &Prepared) -> String {
 }
 
 impl Instance {
+    /// The files of the whole instance, also in the supervisor of one of its services.
+    fn common_paths(&self) -> Paths {
+        self.spec.config.instance(self.spec.order.key)
+    }
+
     fn report(&self, run: &InstanceRun) -> io::Result<()> {
         let temporary = self.paths.state().with_extension("new");
         fs::write(&temporary, serde_json::to_vec(run)?)?;

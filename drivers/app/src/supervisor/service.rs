@@ -14,7 +14,7 @@ use scp_model::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    Instance, Prepared,
+    Instance, Prepared, comparison,
     health::{self, Depth, PROCESS_SETTLES_AFTER, Verdict},
     net::{self, TcpState},
     outcome, patience,
@@ -177,7 +177,10 @@ async fn check(instance: &Instance, prepared: &Prepared, depth: Depth) -> Verdic
     }
 
     match prepared.entry_point.as_ref().and_then(|entry_point| entry_point.check.as_ref()) {
-        Some(check) => check.run(&prepared.launch.process).await,
+        Some(check) => match check.run(&prepared.launch.process).await {
+            Verdict::Good if depth == Depth::Redirects => comparison::check(instance, prepared).await,
+            verdict => verdict,
+        },
         None => health::check(instance, prepared, depth).await,
     }
 }

@@ -58,6 +58,10 @@ async fn serve(server: Arc<Server>, mut stream: UnixStream) -> io::Result<()> {
         ("status", "") => control::send(&mut stream, &server.status().await?).await,
         ("stats", "") => control::send(&mut stream, &server.stats()).await,
         ("traffic", "") => control::send(&mut stream, &server.traffic()).await,
+        ("popular", name) => {
+            let pages = server.table().pools.get(name).map(|pool| pool.popular_pages()).unwrap_or_default();
+            control::send(&mut stream, &pages).await
+        }
         ("configure", "") => configure(&server, stream).await,
         ("watch", "") => {
             drop(counted);

@@ -10,7 +10,7 @@ use scp_host::lock;
 use scp_model::{
     ImageId, ProjectId,
     site::routing::{self, Check},
-    verdict::traffic::{Answer, Delivery, Recorder, Request, Traffic},
+    verdict::traffic::{Answer, Delivery, PopularPage, Popularity, Recorder, Request, Traffic},
 };
 use tokio::time::Instant;
 
@@ -57,6 +57,7 @@ pub(super) struct Pool {
 pub(super) struct Usage {
     pub stats: PoolStats,
     recorder: Recorder,
+    pub popularity: Popularity,
     /// Round-robin counter for equally loaded backends.
     turn: usize,
     /// Set by requests, and turned into `used_at` by the health checks.
@@ -173,6 +174,10 @@ impl Pool {
 
     pub fn traffic(&self) -> Option<Traffic> {
         lock(&self.usage).recorder.report(elapsed_ms(*CLOCK_START, Instant::now()))
+    }
+
+    pub fn popular_pages(&self) -> Vec<PopularPage> {
+        lock(&self.usage).popularity.pages()
     }
 
     pub fn stats(&self) -> PoolStats {

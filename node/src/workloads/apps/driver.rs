@@ -65,6 +65,7 @@ impl Applications {
             }),
             link: port.map(scp_network::tap),
             mtu: self.networks.as_ref().map_or(0, |networks| networks.mtu()),
+            baseline: Box::pin(self.baseline(order)).await,
         };
 
         let shares = order

@@ -21,6 +21,7 @@
 //! A node that does not know itself up to date changes nothing: what runs keeps running.
 
 mod acme;
+mod baseline;
 mod build_proxy;
 mod driver;
 mod growth;
@@ -98,6 +99,8 @@ pub struct Applications {
     pub(crate) snapshots: Mutex<Weak<crate::workloads::snapshots::Snapshots>>,
     /// Set once this node is a member of a city.
     published: Mutex<Option<crate::consensus::machine::Published>>,
+    /// Set while this node is a member of a city.
+    proposer: Mutex<Weak<crate::consensus::proposer::Proposer>>,
     mail_failures: Mutex<mail::Failures>,
     /// Set while this node is a member of a city.
     staff_logins: Mutex<Weak<StaffLogins>>,
@@ -144,6 +147,7 @@ impl Applications {
             share_leases: Mutex::default(),
             snapshots: Mutex::default(),
             published: Mutex::default(),
+            proposer: Mutex::default(),
             iscsi,
             router,
             images,

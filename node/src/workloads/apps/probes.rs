@@ -97,7 +97,7 @@ impl Applications {
         Ok(Box::new(opened.with_context(texts::router_reaches_no_instance)?))
     }
 
-    async fn get(&self, pool: &str, http: &HttpCheck, trail: &Trail) -> Result<Page> {
+    pub(super) async fn get(&self, pool: &str, http: &HttpCheck, trail: &Trail) -> Result<Page> {
         let mut stream = self.open_pool(pool).await?;
         if http.has_inner_tls {
             stream =

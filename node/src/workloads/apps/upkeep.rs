@@ -25,6 +25,7 @@ const CLEAN_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) struct Upkeep {
     apps: Arc<Applications>,
     me: NodeId,
+    proposer: Arc<Proposer>,
     published: Published,
     fresh: watch::Receiver<Option<Instant>>,
     issuer: Arc<Issuer>,
@@ -45,9 +46,12 @@ impl Upkeep {
     ) -> Self {
         let me = proposer.me();
         let published = proposer.published.clone();
+        let proposer = Arc::new(proposer.clone());
+        *scp_host::lock(&apps.proposer) = Arc::downgrade(&proposer);
         Self {
             apps,
             me,
+            proposer,
             published,
             fresh,
             issuer,

@@ -24,7 +24,7 @@ fn changed_mounts(state: &State, key: InstanceKey) -> Option<&Vec<Mount>> {
 }
 
 impl Applications {
-    fn state(&self) -> Option<Arc<State>> {
+    pub(super) fn state(&self) -> Option<Arc<State>> {
         scp_host::lock(&self.published).as_ref().map(Published::state)
     }
 

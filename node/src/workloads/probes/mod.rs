@@ -83,6 +83,7 @@ async fn run(
         Target::Directory(name) => return Ok(apps()?.probe_directory(&name).await),
         Target::Member { pool, backend } => return Ok(apps()?.probe_member(&pool, &backend).await),
         Target::Traffic => return Ok(Outcome::Traffic(apps()?.visitors().await)),
+        Target::LivePages(app) => return Ok(Outcome::LivePages(apps()?.live_pages(app).await)),
         Target::Release { app, live } => ensure!(
             engines.apps.as_ref().is_none_or(|apps| apps.routed_release(app) == Some(live)),
             texts::router_serves_former_release()

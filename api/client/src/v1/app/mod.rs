@@ -313,6 +313,9 @@ pub struct AppChange {
     /// (the default), `package` or `keep`. A list also decides single paths: `package,keep:config.php`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<String>,
+    /// Lets the release go live although its pages answer worse than before. It holds until the next package or rollback.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept: bool,
     pub restart: bool,
     /// Returns to the package, program and variables of this release; 0 selects the previous release.
     pub rollback: Option<u64>,

@@ -239,6 +239,9 @@ pub struct PackageDeploy {
     /// A list also decides single paths: `package,keep:config.php`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<String>,
+    /// Lets the release go live although its pages answer worse than before. It holds until the next package or rollback.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept: bool,
     /// Further host names, as `HOST` or `HOST/PATH`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<String>,

@@ -201,6 +201,11 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     template.vcpus = body.vcpus.unwrap_or(template.vcpus);
     template.restarts += u64::from(body.restart);
 
+    // An acceptance covers one package, so that the next one is checked again.
+    if body.accept || body.package.is_some() || body.rollback.is_some() {
+        template.accepts_worse = body.accept;
+    }
+
     for text in &body.unbind {
         let Some(id) = invalid.take("unbind", look.find(Kind::Database, text)) else { continue };
         invalid.check(

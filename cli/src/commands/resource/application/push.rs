@@ -133,6 +133,9 @@ pub struct Args {
     namesakes: NamesakeOptions,
     #[command(flatten)]
     merge: MergeOptions,
+    /// Let the release go live although its pages answer worse than before
+    #[arg(long)]
+    accept: bool,
     /// Do not wait for the rollout; a new database and its import are still waited for
     #[arg(long)]
     no_wait: bool,
@@ -339,6 +342,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 
     let change = AppChange {
         conflicts: args.merge.conflicts.clone(),
+        accept: args.accept,
         allow_http: args.allow_http.then_some(true),
         staff_only: args.staff.change(),
         ..plan.into_change(&owner, before)

@@ -20,6 +20,7 @@
 
 mod content;
 mod delivery;
+mod popular;
 mod recorder;
 mod request;
 #[cfg(test)]
@@ -33,6 +34,7 @@ use self::content::Views;
 pub use self::{
     content::{Missing, Slowness, missing, missing_assets, slowness},
     delivery::{Delivery, undelivered},
+    popular::{PopularPage, Popularity},
     recorder::{Answer, Recorder},
     request::{Purpose, Request},
 };

@@ -8,6 +8,7 @@ use hyper::{
     header::{self, HeaderName},
     http::request::Parts,
 };
+use scp_host::lock;
 use scp_model::verdict::{
     redirects::{Trail, Turn},
     traffic::{Answer, Delivery, Purpose, Request},
@@ -22,6 +23,9 @@ use crate::serve::{
 
 /// When a request without a response is first checked for hanging. The interval then doubles.
 const FIRST_CHECK_AFTER: Duration = Duration::from_secs(5);
+/// A slower or smaller page is unfit for the check of a release.
+const POPULAR_TIME_MAX: Duration = Duration::from_secs(3);
+const POPULAR_BYTES_MIN: usize = 32;
 const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
 
@@ -163,12 +167,28 @@ impl Watch {
 
     /// Records a body that has ended, or that is known to be long.
     pub fn end(mut self, bytes: usize) {
-        let Some(form) = self.form.take() else { return self.deliver(Delivery::Page { bytes }) };
+        let Some(form) = self.form.take() else {
+            self.count_view(bytes);
+            return self.deliver(Delivery::Page { bytes });
+        };
 
         // A late failure has been counted already.
         let answer = form.answer();
         if answer != Answer::ErrorText || !self.is_recorded {
             self.record(answer);
+        }
+    }
+
+    /// The pool, if anybody could have made the same request.
+    fn pool_of_public_read(&self) -> Option<&Pool> {
+        let is_public = self.method == Method::GET && self.is_anonymous && self.route.access.is_none();
+        if is_public { self.route.pool.as_deref() } else { None }
+    }
+
+    fn count_view(&self, bytes: usize) {
+        let is_fit = bytes >= POPULAR_BYTES_MIN && self.started.elapsed() <= POPULAR_TIME_MAX;
+        if is_fit && let Some(pool) = self.pool_of_public_read() {
+            lock(&pool.usage).popularity.count(&self.route.host, self.target(), self.visitor);
         }
     }
 
@@ -179,6 +199,12 @@ impl Watch {
     }
 
     fn record(&mut self, answer: Answer) {
+        if matches!(answer, Answer::Status(400..) | Answer::Blank)
+            && let Some(pool) = self.pool_of_public_read()
+        {
+            lock(&pool.usage).popularity.doubt(&self.route.host, self.target());
+        }
+
         self.is_recorded = match &self.route.pool {
             Some(pool) => pool.record(self.request(pool), answer, self.started),
             None => true,

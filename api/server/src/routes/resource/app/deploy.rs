@@ -161,6 +161,7 @@ async fn plan(
     let change = AppChange {
         package,
         conflicts,
+        accept: body.accept,
         staff_only: body.staff_only.clone(),
         ..plan.into_change(&owner, before)
     };

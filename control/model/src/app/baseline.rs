@@ -1,0 +1,103 @@
+//! What an instance's pages are compared with before it gets requests. See
+//! [decision 83](../../../../docs/decisions/0083-a-release-is-compared-with-its-predecessor.md).
+
+use serde::{Deserialize, Serialize};
+
+use crate::verdict::traffic::PopularPage;
+
+const MAINTENANCE_STATUS: u16 = 503;
+
+/// How a page answers, after its redirects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PageState {
+    Content,
+    /// Status 200 without content.
+    Empty,
+    /// Any status but 200.
+    Status(u16),
+}
+
+impl PageState {
+    pub const fn of(status: u16, body: &[u8]) -> Self {
+        match status {
+            200 if body.trim_ascii().is_empty() => Self::Empty,
+            200 => Self::Content,
+            other => Self::Status(other),
+        }
+    }
+}
+
+/// What is known about the release that a new one replaces.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    /// `None` if it has not answered.
+    pub first_page: Option<PageState>,
+    pub pages: Vec<PopularPage>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Baseline {
+    /// The application's first release, which only has to pass its health check.
+    #[default]
+    First,
+    /// The release is live already, so nothing is compared.
+    Live,
+    /// The release's owner has accepted any answer.
+    Accepted,
+    Replaces(Predecessor),
+}
+
+/// A page that has not answered well.
+#[derive(Debug, Clone, Copy)]
+pub struct PageFault {
+    pub state: PageState,
+    pub is_first_page: bool,
+    pub announces_maintenance: bool,
+}
+
+impl Baseline {
+    /// Whether an instance may get requests in spite of the fault.
+    pub fn excuses(&self, fault: PageFault) -> bool {
+        let is_closed = fault.state == PageState::Status(MAINTENANCE_STATUS);
+        match self {
+            Self::First => false,
+            Self::Live => is_closed && fault.announces_maintenance,
+            Self::Accepted => true,
+            // Maintenance closes all pages. Any other fault of the first page says nothing about the rest.
+            Self::Replaces(predecessor) => {
+                predecessor.first_page == Some(fault.state) && (fault.is_first_page || is_closed)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{PageState::*, *};
+
+    #[test]
+    fn a_release_may_answer_as_its_predecessor_did_and_no_worse() {
+        for (before, state, is_first_page, expected) in [
+            (Some(Content), Status(500), true, false),
+            (Some(Content), Status(503), true, false),
+            (Some(Content), Empty, true, false),
+            (None, Status(503), true, false),
+            (Some(Status(503)), Status(500), true, false),
+            (Some(Status(500)), Status(500), false, false),
+            (Some(Status(500)), Status(500), true, true),
+            (Some(Status(503)), Status(503), false, true),
+            (Some(Empty), Empty, true, true),
+        ] {
+            let baseline = Baseline::Replaces(Predecessor { first_page: before, pages: Vec::new() });
+            let fault = PageFault { state, is_first_page, announces_maintenance: true };
+            assert_eq!(baseline.excuses(fault), expected, "{before:?}, then {fault:?}");
+        }
+    }
+
+    #[test]
+    fn a_live_release_restarts_with_its_maintenance_page() {
+        let fault = PageFault { state: Status(503), is_first_page: true, announces_maintenance: true };
+        assert!(Baseline::Live.excuses(fault) && !Baseline::First.excuses(fault));
+        assert!(!Baseline::Live.excuses(PageFault { announces_maintenance: false, ..fault }));
+    }
+}

@@ -47,7 +47,8 @@ const ABANDONED_AFTER_S: u64 = 3600;
 pub struct MailId {
     pub queued_at_us: u64,
     pub app: ResourceId,
-    epoch: u64,
+    /// The epoch of the instance that has queued the mail.
+    pub epoch: u64,
 }
 
 impl MailId {

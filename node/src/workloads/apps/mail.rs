@@ -15,7 +15,9 @@ use scp_app::{Mail, MailId, Spool};
 use scp_backend::{MAIL_SERVICE, QueuedMail};
 use scp_host::lock;
 use scp_model::{
-    Digest, Kind, ResourceId, ResourceKey, Timestamp, app::settings::MailRelay, backoff::Backoff,
+    Digest, Epoch, Kind, ResourceId, ResourceKey, Timestamp,
+    app::{settings::MailRelay, status::ReleasePhase},
+    backoff::Backoff,
     encryption::keys::KeyName,
 };
 use scp_state::State;
@@ -73,6 +75,22 @@ impl Failure {
 
 fn age(id: MailId) -> Duration {
     UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_micros(id.queued_at_us))
+}
+
+/// Whether a mail is from a release that is to replace the live one, and has not done so yet.
+fn awaits_release(state: &State, id: MailId) -> bool {
+    let Some(status) = state.app(id.app).map(|app| app.status) else { return false };
+    let (Some(_), Some(next)) = (status.live, status.next) else { return false };
+    if let Some(instance) = status.instances.get(&Epoch(id.epoch)) {
+        return instance.release == next;
+    }
+
+    // The sender has ended, so it may have been the release command.
+    status.releases.get(&next).is_some_and(|release| {
+        release.phase == ReleasePhase::Starting
+            && release.template.program.release_command.is_some()
+            && id.queued_at_us / 1000 >= release.created_at.0
+    })
 }
 
 /// Lists all queued mail, interleaved across applications.
@@ -290,7 +308,8 @@ impl Service for MailDelivery {
     }
 
     async fn reconcile(&mut self) -> Result<()> {
-        let queue = self.apps.with_spool(scan).await.context("cannot read the queue")?;
+        let mut queue = self.apps.with_spool(scan).await.context("cannot read the queue")?;
+        queue.retain(|id| !awaits_release(&self.proposer.published.state(), *id));
         let relay = city_relay(&self.proposer.published.state(), &self.proposer.keyring());
         if queue.is_empty() || relay != self.relay {
             self.relay = relay;

@@ -25,6 +25,7 @@ use scp_host::{
 use scp_model::{
     Name, Text,
     app::{
+        baseline::Baseline,
         order::InstanceRun,
         service::{STOP_GRACE_S_MAX, ServiceFact, log_source},
     },
@@ -114,6 +115,9 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<(Group<'_>, Arc<Syncer>
 
     let mut roster = Roster::new(&order.program, Instant::now());
     roster.is_live = order.waits_for_services;
+    if matches!(instance.baseline(), Baseline::Replaces(_)) {
+        roster.delay_workers(&servers, Instant::now());
+    }
     if instance.holds_workers() {
         for worker in roster.hold_workers(&servers) {
             instance.log.note(&format!("service {worker} waits: {}", instance.quiet_reason()));

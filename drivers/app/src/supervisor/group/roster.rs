@@ -36,6 +36,8 @@ const CRASH_LOOP: u32 = 3;
 /// A service that has crashed is ready only after running for this long. A live release waits equally long
 /// for its other services.
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
+/// Longest wait of a new release's workers for the check of its pages. The pages may need a service that only looks like a worker.
+const CHECK_AWAITED_FOR: Duration = Duration::from_secs(30);
 
 pub(super) struct Roster {
     pub(super) is_live: bool,
@@ -52,6 +54,8 @@ struct SupervisedService {
     is_one_shot: bool,
     /// The service is a worker of a quiet application. It does not start, and nothing waits for it.
     is_held: bool,
+    /// The service is a worker of a new release. Until this time, it starts only if the routed service has passed its check.
+    awaits_check_until: Option<Instant>,
     phase: Phase,
     since: Instant,
     /// The service's process has been started at least once.
@@ -113,6 +117,7 @@ impl Roster {
                 service,
                 is_one_shot: program.services.values().any(awaits),
                 is_held: false,
+                awaits_check_until: None,
                 phase: Phase::Waiting,
                 since: now,
                 has_run: false,
@@ -132,19 +137,35 @@ impl Roster {
         }
     }
 
-    /// Holds back the services that visitors do not need, and returns them. Visitors need the routed service, the `servers`,
-    /// and whatever those depend on.
-    pub(super) fn hold_workers(&mut self, servers: &BTreeSet<Name>) -> Vec<Name> {
+    /// The services that visitors do not need. Visitors need the routed service, the `servers`, and whatever those depend on.
+    fn workers(&self, servers: &BTreeSet<Name>) -> Vec<Name> {
         let is_needed = |name: &Name| {
             let mut serving = self.routed.iter().chain(servers);
             self.routed.is_some() && serving.any(|service| service == name || self.depends_on(service, name))
         };
+        self.members.keys().filter(|name| !is_needed(name)).cloned().collect()
+    }
 
-        let workers: Vec<Name> = self.members.keys().filter(|name| !is_needed(name)).cloned().collect();
+    /// Holds back the workers, and returns them.
+    pub(super) fn hold_workers(&mut self, servers: &BTreeSet<Name>) -> Vec<Name> {
+        let workers = self.workers(servers);
         for worker in &workers {
             self.member(worker).is_held = true;
         }
         workers
+    }
+
+    /// Starts the workers after the check of the pages. They cannot wait until the release is live, because it fails if they do.
+    pub(super) fn delay_workers(&mut self, servers: &BTreeSet<Name>, now: Instant) {
+        for worker in self.workers(servers) {
+            self.member(&worker).awaits_check_until = Some(now + CHECK_AWAITED_FOR);
+        }
+    }
+
+    fn awaits_check(&self, member: &SupervisedService, now: Instant) -> bool {
+        let routed = self.routed.as_ref().and_then(|name| self.members.get(name));
+        member.awaits_check_until.is_some_and(|until| now < until)
+            && routed.is_some_and(|routed| !routed.meets(StartCondition::Healthy))
     }
 
     pub(super) fn release_workers(&mut self) {
@@ -174,7 +195,8 @@ impl Roster {
 
     /// Marks the service as starting if it may start now, and returns whether it did.
     pub(super) fn try_start(&mut self, name: &Name, now: Instant) -> bool {
-        if self.members[name].is_held || self.awaited(&self.members[name]).is_some() {
+        let member = &self.members[name];
+        if member.is_held || self.awaits_check(member, now) || self.awaited(member).is_some() {
             return false;
         }
         let member = self.member(name);
@@ -403,6 +425,25 @@ mod tests {
         roster.release_workers();
         assert!(roster.try_start(&worker, now));
         assert_eq!(roster.state(now), HEALTHY);
+    }
+
+    #[test]
+    fn a_new_releases_worker_waits_for_the_check_unless_the_pages_seem_to_need_it() {
+        let now = Instant::now();
+        let [web, worker] = ["web", "worker"].map(|it| Name::new(it).unwrap());
+        let delayed = || {
+            let services = [(worker.clone(), Service::default())].into();
+            let mut roster = Roster::new(&Program { services, ..Program::default() }, now);
+            roster.member(&worker).service.depends_on.clear();
+            roster.delay_workers(&BTreeSet::new(), now);
+            assert!(roster.try_start(&web, now) && !roster.try_start(&worker, now));
+            roster
+        };
+
+        let mut checked = delayed();
+        checked.observe(&web, HEALTHY, now);
+        assert!(checked.try_start(&worker, now));
+        assert!(delayed().try_start(&worker, now + CHECK_AWAITED_FOR));
     }
 
     #[test]

@@ -15,6 +15,7 @@ scp_model::catalogue! {
     app_inherits_staff_rule(name) = "{name} is staff-only, because it has the data of a staff-only application. To open it to everybody";
 
     event_did_not_shut_down_switched(subject) = "{subject} did not shut down, and was switched off by force";
+    release_waits_for_check() = "The release waits for that check. If the check itself is wrong, a Compose file turns it off with";
     push_again_to_accept() = "to let it go live with such pages, push again with this option";
 
     release(number, state) = "release {number} is {state}";

@@ -53,7 +53,7 @@ const FETCH_MS: u64 = 10 * MINUTE_MS;
 /// Time limit of a build. It only guards against endless loops, because the node ends an idle build and a new
 /// push replaces a running one.
 const BUILD_MS: u64 = 6 * 60 * MINUTE_MS;
-/// Timeout of a release command. It cannot be cancelled, and all later releases wait for it.
+/// Timeout of a release command, which its node renews while it makes progress. It cannot be cancelled, and all later releases wait for it.
 const RELEASE_MS: u64 = 60 * MINUTE_MS;
 /// Maximum run time of a task, and also its maximum wait for a node.
 const TASK_MS: u64 = 24 * 60 * MINUTE_MS;

@@ -284,6 +284,11 @@ impl Instances {
         read_json(&self.config.last_answers().join(app.to_string())).ok().flatten()
     }
 
+    /// Whether an instance's start or release command has made progress in the last `period`.
+    pub fn has_progressed(&self, key: InstanceKey, period: Duration) -> bool {
+        supervisor::patience::is_fresh(&self.config.instance(key).progress(), period)
+    }
+
     pub fn spool(&self) -> crate::Spool {
         crate::Spool::new(&self.config)
     }

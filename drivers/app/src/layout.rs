@@ -299,6 +299,16 @@ impl Paths {
         self.run.join("compared")
     }
 
+    /// Rewritten whenever a start or a release command makes progress.
+    pub(crate) fn progress(&self) -> PathBuf {
+        self.run.join("progress")
+    }
+
+    /// Rewritten each second while a database owes the instance an answer.
+    pub(crate) fn querying(&self) -> PathBuf {
+        self.run.join("querying")
+    }
+
     pub(crate) fn heartbeat(&self) -> PathBuf {
         self.run.join("heartbeat")
     }

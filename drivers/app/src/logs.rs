@@ -52,6 +52,8 @@ struct Rate {
     second: u64,
     bytes: usize,
     dropped_lines: u64,
+    /// All that the processes have printed.
+    output_bytes: u64,
 }
 
 impl Log {
@@ -88,6 +90,10 @@ impl Log {
         self.append(&batch);
     }
 
+    pub(crate) fn output_bytes(&self) -> u64 {
+        lock(&self.rate).output_bytes
+    }
+
     /// Copies a process's output until its end.
     pub(crate) async fn capture(&self, mut output: impl AsyncRead + Unpin) {
         let mut chunk = vec![0; 16 << 10];
@@ -107,6 +113,7 @@ impl Log {
     /// Logs a chunk of output. `line` carries an incomplete line over from the previous call.
     fn write_output(&self, output: &[u8], line: &mut Vec<u8>) {
         let mut rate = lock(&self.rate);
+        rate.output_bytes += output.len() as u64;
         let mut batch = Vec::new();
         let second = now_us() / 1_000_000;
         if second != rate.second {

@@ -24,6 +24,8 @@ type Application = v1::Resource<v1::App>;
 const POLL: Duration = Duration::from_millis(150);
 /// How long an instance may stay unplaceable. Draining instances free their capacity within this time.
 const UNPLACEABLE_FOR: Duration = Duration::from_secs(10);
+/// A service's failing check is named after this time. Most checks fail at first.
+const CHECK_NAMED_AFTER: Duration = Duration::from_secs(15);
 const FAILURE_LINES: u64 = 30;
 
 #[derive(PartialEq, Eq)]
@@ -133,9 +135,12 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
         };
         progress.print(&app, &verdict).await;
 
-        // Do not time out during a build or a release command: the city itself ends those if they hang.
-        let is_preparing =
-            |instance: &v1::AppInstance| ["build", "stage", "release"].contains(&instance.name.as_str());
+        // Do not time out during a build, a release command or a new release's start: the city itself ends those if they hang.
+        let is_preparing = |instance: &v1::AppInstance| {
+            let is_new = Some(instance.release) == release && release != app.spec.release;
+            ["build", "stage", "release"].contains(&instance.name.as_str())
+                || (is_new && instance.phase == "starting")
+        };
         if outage.is_none()
             && (app.spec.awaited_runtime.is_some() || app.spec.instances.iter().any(is_preparing))
         {
@@ -260,6 +265,8 @@ struct Progress<'a> {
     tail: Tail<'a>,
     /// When the log was read last, while a build or release command may still add to it.
     read_at: Option<Instant>,
+    /// The services whose check fails and has not been named yet, with the time and the log's line of the first failure.
+    failing_checks: BTreeMap<String, (Instant, String)>,
     explained_at: Instant,
     placeable_at: Instant,
 }
@@ -278,6 +285,7 @@ impl<'a> Progress<'a> {
             phases,
             tail,
             read_at: None,
+            failing_checks: BTreeMap::new(),
             explained_at: started_at,
             placeable_at: started_at,
         }
@@ -306,6 +314,7 @@ impl<'a> Progress<'a> {
             for line in lines.iter().filter(is_shown) {
                 self.host.say(format!("  {}", logs::brief(line)));
             }
+            self.name_failing_checks(&lines);
             self.read_at = None;
         }
 
@@ -326,6 +335,30 @@ impl<'a> Progress<'a> {
                 self.host.say(format!("  {}", instance(current)));
             }
         }
+    }
+
+    fn name_failing_checks(&mut self, lines: &[v1::AppLogLine]) {
+        let failure = format!("[scp] {}", terms::image_check_failed());
+        for line in lines {
+            if line.text.starts_with(&failure) {
+                self.failing_checks.entry(line.source.clone()).or_insert((Instant::now(), logs::brief(line)));
+            } else if line.text == "[scp] healthy" {
+                self.failing_checks.remove(&line.source);
+            }
+        }
+
+        let host = self.host;
+        self.failing_checks.retain(|_, (since, line)| {
+            if since.elapsed() < CHECK_NAMED_AFTER {
+                return true;
+            }
+            host.say(format!("  {line}"));
+            host.say(format!(
+                "  {}",
+                texts::release_waits_for_check().colon(&"healthcheck: {disable: true}")
+            ));
+            false
+        });
     }
 
     /// Fails once no node has been able to take a missing instance for some time.

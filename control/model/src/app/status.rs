@@ -216,6 +216,18 @@ impl Instance {
         };
         fits && !is_final && self.run != *run
     }
+
+    /// Whether a start or a release command that makes progress is due to get its time limit anew. Its node then reports it
+    /// as starting again. An endless loop looks like progress too, so the renewals end after some hours.
+    pub fn may_renew_start(&self, now: Timestamp) -> bool {
+        const RENEWED_EVERY_MS: u64 = 5 * 60_000;
+        const RENEWED_FOR_MS: u64 = 6 * 3_600_000;
+
+        self.run == InstanceRun::Starting
+            && matches!(self.job, Job::Web(_) | Job::Release)
+            && now.since_ms(self.since) >= RENEWED_EVERY_MS
+            && now.since_ms(self.placed_at) < RENEWED_FOR_MS
+    }
 }
 
 /// The purpose of an instance.

@@ -1,6 +1,6 @@
 //! One health check of a web process, as the router would send a request.
 
-use std::{io, time::Duration};
+use std::{io, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
@@ -205,14 +205,23 @@ fn check_answer(instance: &Instance, trail: &Trail, answer: &Answer) -> Verdict 
     }
 }
 
-fn not_listening(prepared: &Prepared) -> Verdict {
+/// Whether the process accepts connections, at its port or at a wrong one.
+pub(super) async fn is_listening(instance: &Instance, prepared: &Prepared) -> bool {
+    !other_ports(prepared).is_empty() || instance.network.connect(prepared.launch.port).await.is_ok()
+}
+
+fn other_ports(prepared: &Prepared) -> Vec<u16> {
     let mut others = net::ports(prepared.sandbox.first(), TcpState::Listening);
     others.retain(|port| {
         !relay::is_own_port(*port)
             && !crate::neighbours::SIDE_LISTENERS.contains(port)
             && ![PORT, FRONT_PORT, crate::neighbours::NEIGHBOUR_PORT, prepared.launch.port].contains(port)
     });
+    others
+}
 
+fn not_listening(prepared: &Prepared) -> Verdict {
+    let others = other_ports(prepared);
     let why = texts::process_does_not_listen_at(&prepared.launch.port);
     Verdict::Silent(match others.first() {
         Some(port) => Text::list(&[why, texts::process_listens_elsewhere(port)]),
@@ -228,7 +237,15 @@ async fn get(instance: &Instance, prepared: &Prepared, trail: &Trail) -> Result<
             None => request(stream, trail).await,
         }
     };
-    answer.await.map_err(|error| Verdict::Silent(texts::get_got_no_response(&trail.path()).colon(&error)))
+    let answer = answer
+        .await
+        .map_err(|error| Verdict::Silent(texts::get_got_no_response(&trail.path()).colon(&error)))?;
+
+    // The front server answers with 502 for a process that does not.
+    if answer.status != StatusCode::BAD_GATEWAY {
+        instance.awaits_first_answer.store(false, Relaxed);
+    }
+    Ok(answer)
 }
 
 async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, trail: &Trail) -> io::Result<Answer> {

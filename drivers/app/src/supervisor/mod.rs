@@ -19,7 +19,7 @@ mod left_behind;
 mod load;
 mod mail;
 mod net;
-mod patience;
+pub(crate) mod patience;
 mod persistent;
 mod proxy;
 mod quiet;
@@ -36,7 +36,10 @@ mod web;
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, LazyLock, atomic::AtomicBool},
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicBool, AtomicUsize},
+    },
     time::Duration,
 };
 
@@ -86,6 +89,11 @@ struct Instance {
     network: Network,
     /// Whether the web process is still starting: it has neither become healthy nor failed.
     is_starting: AtomicBool,
+    /// No health check has got a response from the process yet.
+    awaits_first_answer: AtomicBool,
+    /// Number of [queries](patience::Query) in progress, and whether one has ended in this second.
+    queries: AtomicUsize,
+    has_got_answer: AtomicBool,
 }
 
 /// An instance whose process can be started.
@@ -127,7 +135,16 @@ pub(crate) fn main(file: &Path) -> io::Result<()> {
     let network = Network::open(&spec.order)?;
     let paths = spec.paths();
     let log = Log::new(&spec);
-    let instance = Arc::new(Instance { paths, log, network, spec, is_starting: true.into() });
+    let instance = Arc::new(Instance {
+        paths,
+        log,
+        network,
+        spec,
+        is_starting: true.into(),
+        awaits_first_answer: true.into(),
+        queries: 0.into(),
+        has_got_answer: false.into(),
+    });
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).build()?;
     let result = runtime.block_on(supervise(&instance));
@@ -139,7 +156,7 @@ pub(crate) fn main(file: &Path) -> io::Result<()> {
 
 async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    tokio::spawn(beat(instance.paths.heartbeat()));
+    tokio::spawn(beat(instance.clone()));
     if instance.spec.is_group() {
         return group::supervise(instance, &mut terminate).await;
     }
@@ -212,10 +229,12 @@ async fn next_second() {
     sleep_until(*START + Duration::from_secs(START.elapsed().as_secs() + 1)).await;
 }
 
-async fn beat(file: PathBuf) {
+async fn beat(instance: Arc<Instance>) {
+    let file = instance.paths.heartbeat();
     for count in 0..=u64::MAX {
         // Ignore errors: if /run is full, the heartbeat stops and the driver replaces this supervisor.
         let _ = fs::write(&file, count.to_string());
+        patience::note_queries(&instance);
         next_second().await;
     }
 }
@@ -297,7 +316,11 @@ async fn work(instance: &Arc<Instance>, prepared: &Prepared) -> io::Result<Insta
         Work::Build(_) => return build(instance, prepared).await,
         Work::Task { .. } => {
             instance.record_start()?;
-            sandbox.start(&launch.process).await?.exit().await
+            let mut running = sandbox.start(&launch.process).await?;
+            tokio::select! {
+                exit = running.exit() => exit,
+                never = patience::note_progress(instance, prepared) => match never {},
+            }
         }
         Work::Terminal { .. } => terminal::serve(instance, prepared).await?,
         Work::Stage => unreachable!("staging needs no sandbox"),

@@ -16,10 +16,12 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy_bidirectional},
     net::{UnixListener, UnixStream},
 };
+use tokio_util::io::InspectReader;
 
 use super::{
     Instance,
     net::{self, Listener},
+    patience::Query,
 };
 use crate::{bridge, filesystem::Filesystem, tree::remove_any};
 
@@ -122,6 +124,13 @@ impl Target {
         }
         let mut server = connected?;
         server.write_all(self.greeting.as_bytes()).await?;
+        if self.socket != self.instance.spec.config.database_socket {
+            return copy_bidirectional(&mut client, &mut server).await.map(drop);
+        }
+
+        let query = Query::new(&self.instance);
+        let mut client = InspectReader::new(client, |_: &[u8]| query.ask());
+        let mut server = InspectReader::new(server, |_: &[u8]| query.answer());
         copy_bidirectional(&mut client, &mut server).await.map(drop)
     }
 }

@@ -7,7 +7,7 @@ use scp_model::{
     Text,
     app::{
         order::{EnsureInstance, InstanceRun, Load},
-        service::{ARGUMENT_PREFIX, STOP_GRACE_S, Service},
+        service::{ARGUMENT_PREFIX, STOP_GRACE_S, Service, StartCondition},
     },
     texts,
 };
@@ -61,7 +61,15 @@ async fn run(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun
     tokio::select! {
         exit = running.exit() => Ok(outcome(exit.code, exit.cause(texts::the_process_ended, texts::process_exited))),
         never = watch(instance, prepared) => match never {},
+        never = patience::note_progress(instance, prepared), if is_one_shot(&instance.spec.order) => match never {},
     }
+}
+
+/// Whether another service waits for this one to complete, as for a migration.
+fn is_one_shot(order: &EnsureInstance) -> bool {
+    let Some(name) = &order.service else { return false };
+    let mut services = order.program.services.values();
+    services.any(|service| service.depends_on.get(name) == Some(&StartCondition::Completed))
 }
 
 async fn measure(instance: &Instance, prepared: &Prepared) -> Infallible {
@@ -106,7 +114,8 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
         let mut why = texts::service_is_silent();
         let is_late = tokio::select! {
             () = until_passed(instance, prepared, is_enough, depth, &mut why) => false,
-            () = patience::used_up(prepared.sandbox.group(), limit) => true,
+            () = patience::start_stalled(instance, prepared, limit), if is_first => true,
+            () = patience::used_up(prepared.sandbox.group(), limit), if !is_first => true,
         };
 
         if is_late {

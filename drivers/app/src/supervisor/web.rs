@@ -120,7 +120,7 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
     let limit = start_timeout(instance, prepared);
     let start = Instant::now();
     let allowed = if is_worker { limit.max(STABLE_AFTER) } else { limit };
-    let mut deadline = pin!(patience::used_up(prepared.sandbox.group(), allowed));
+    let mut deadline = pin!(patience::start_stalled(instance, prepared, allowed));
     let is_patient = instance.spec.order.program.health.timeout_s > HealthCheck::default().timeout_s;
 
     let mut last = Text::default();

@@ -8,7 +8,11 @@ use std::{
 
 use anyhow::{Context, Result};
 use scp_host::replaced::packages_changed_at;
-use scp_model::{Digest, Kind, NodeId, ResourceId, Unit, app::order::InstanceRun};
+use scp_model::{
+    Actor, Command, Digest, Kind, Level, NodeId, Report, ResourceId, Unit,
+    app::order::{InstanceFact, InstanceRun},
+    command::ReportBatch,
+};
 use scp_state::State;
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 
@@ -21,6 +25,8 @@ use crate::{
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 const CLEAN_INTERVAL: Duration = Duration::from_secs(30);
+/// Progress counts if it is younger than this.
+const PROGRESS_WITHIN: Duration = Duration::from_secs(300);
 
 pub(super) struct Upkeep {
     apps: Arc<Applications>,
@@ -88,6 +94,27 @@ impl Upkeep {
         self.apps.instances.set_active(&active.collect())
     }
 
+    /// Reports the starts and release commands that have made progress, so that the scheduler does not abandon them.
+    async fn renew_starts(&self, state: &State) {
+        let now = self.proposer.clock.now();
+        let mut reports = Vec::new();
+        for unit in state.units_on(self.me) {
+            if let Unit::Instance(key) = unit
+                && state.instance(key).is_some_and(|instance| instance.may_renew_start(now))
+                && self.apps.instances.has_progressed(key, PROGRESS_WITHIN)
+            {
+                reports.push(Report::Instance(InstanceFact { key, run: InstanceRun::Starting }));
+            }
+        }
+        if reports.is_empty() || state.level < Level::FIFTH {
+            return;
+        }
+
+        // Ignore errors: the next cleanup repeats the report, minutes before the time limit.
+        let batch = Command::Report(ReportBatch { node: self.me, reports });
+        let _ = Box::pin(self.proposer.command(Actor::Node(self.me), batch)).await;
+    }
+
     /// Connects starting instances to their networks, because the previous `scpd` may have exited between
     /// starting an instance and connecting it.
     async fn connect_starting(&self, state: &State) -> Result<()> {
@@ -138,6 +165,7 @@ impl Service for Upkeep {
 
         let is_first_cleanup = self.cleaned_at.is_none();
         self.cleaned_at = Some(Instant::now());
+        self.renew_starts(&state).await;
         if is_first_cleanup {
             self.connect_starting(&state).await?;
         }

@@ -188,6 +188,12 @@ impl Change<'_> {
 
     pub(in crate::apply) fn instance_seen(&mut self, node: NodeId, fact: &InstanceFact) {
         let key = fact.key;
+        let now = self.now();
+        let is_due = self.state.instance(key).is_some_and(|own| own.node == node && own.may_renew_start(now));
+        if is_due && fact.run == InstanceRun::Starting && self.state.level >= Level::FIFTH {
+            return self.set_run(key, InstanceRun::Starting);
+        }
+
         let known = self
             .state
             .instance(key)

@@ -109,6 +109,9 @@ impl<'a> Forward<'a> {
                 }
                 let held = held_since.get_or_insert_with(Instant::now).elapsed();
                 if held >= HOLD_TIME {
+                    if pool.members.iter().all(|member| member.is_draining) {
+                        failure = Failure::Maintenance;
+                    }
                     break;
                 }
                 sleep(HOLD_POLL_INTERVAL).await;

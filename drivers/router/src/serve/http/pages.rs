@@ -9,6 +9,8 @@ use hyper::{
 
 use super::response::Content;
 
+const RETRY_AFTER_S: &str = "60";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Failure {
     BadHost,
@@ -20,6 +22,8 @@ pub(super) enum Failure {
     BadBody,
     SlowBody,
     NoBackend,
+    /// The request has been held for as long as possible, and no instance has started.
+    Maintenance,
     Unreachable,
     BadResponse,
     Timeout,
@@ -53,6 +57,10 @@ pub(super) fn error(failure: Failure, host: &str) -> Response<Content> {
         Failure::NoBackend => {
             (StatusCode::SERVICE_UNAVAILABLE, format!("{host} is not running. Please try again later."))
         }
+        Failure::Maintenance => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("{host} is down for maintenance. Please try again in a few minutes."),
+        ),
         Failure::Unreachable => {
             (StatusCode::BAD_GATEWAY, format!("{host} cannot be reached. Please try again later."))
         }
@@ -86,7 +94,11 @@ pub(super) fn error(failure: Failure, host: &str) -> Response<Content> {
     let page = format!(
         "<!doctype html>\n<html lang=\"en\"><title>{status}</title>\n<h1>{status}</h1>\n<p>{text}</p></html>\n"
     );
-    respond(status, "text/html; charset=utf-8", page)
+    let mut response = respond(status, "text/html; charset=utf-8", page);
+    if failure == Failure::Maintenance {
+        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static(RETRY_AFTER_S));
+    }
+    response
 }
 
 pub(super) fn challenge(key_authorization: &str) -> Response<Content> {

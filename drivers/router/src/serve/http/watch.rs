@@ -85,7 +85,7 @@ fn answer_of(result: &Result<Forwarded, Failure>) -> Option<Answer> {
             let is_blank = response.status() == StatusCode::OK && response.body().is_end_stream();
             Some(if is_blank { Answer::Blank } else { Answer::Status(response.status().as_u16()) })
         }
-        Err(Failure::NoBackend | Failure::Unreachable) => Some(Answer::Unreachable),
+        Err(Failure::NoBackend | Failure::Maintenance | Failure::Unreachable) => Some(Answer::Unreachable),
         Err(Failure::BadResponse) => Some(Answer::Status(StatusCode::BAD_GATEWAY.as_u16())),
         Err(Failure::Timeout) => Some(Answer::Status(StatusCode::GATEWAY_TIMEOUT.as_u16())),
         Err(Failure::Overloaded) => Some(Answer::Status(StatusCode::SERVICE_UNAVAILABLE.as_u16())),

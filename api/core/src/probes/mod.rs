@@ -62,6 +62,8 @@ pub struct Service {
     /// The routers' pool that has the service's HTTP requests.
     pool: Option<String>,
     serves_since: Timestamp,
+    /// The release that an application's live one has replaced a short time ago.
+    pub replaced_release: Option<u64>,
 }
 
 impl Service {

@@ -33,6 +33,8 @@ use crate::{texts, view::app::why_unavailable};
 const BOOTED_WITHIN_MS: u64 = 60_000;
 /// Time after its placement within which an instance serves. Its `since` is later only because its load has changed.
 const SERVES_WITHIN_MS: u64 = 180_000;
+/// A release in the evening gets its visitors on the next day.
+const RELEASE_SUSPECTED_MS: u64 = 24 * 3_600_000;
 
 pub fn all(state: &State, now: Timestamp) -> Vec<Service> {
     let kinds = [Kind::App, Kind::Database, Kind::LoadBalancer];
@@ -74,6 +76,7 @@ impl Service {
             lacks_directory: false,
             pool: None,
             serves_since: Timestamp::default(),
+            replaced_release: None,
         }
     }
 
@@ -103,6 +106,7 @@ fn application(state: &State, app: AppRecord<'_>, now: Timestamp) -> Option<Serv
 
     let template = &app.status.releases.get(&live)?.template;
     service.dependencies = dependencies(state, template, now);
+    service.replaced_release = replaced_release(app, now);
 
     let is_up = |node| state.nodes.get(&node).is_some_and(Node::is_up);
     let healthy = app.status.web_of(live).find(|(_, instance)| instance.is_healthy() && is_up(instance.node));
@@ -122,6 +126,25 @@ fn application(state: &State, app: AppRecord<'_>, now: Timestamp) -> Option<Serv
     let entrances = ways::entrances(state, instance.node, may_serve);
     add_web_probes(&mut service, state, app, &template.program, &entrances);
     Some(service)
+}
+
+/// The last release that differed from the live one, if the change is recent enough to explain a fault.
+fn replaced_release(app: AppRecord<'_>, now: Timestamp) -> Option<u64> {
+    let live = app.status.live?;
+    let template = &app.status.releases.get(&live)?.template;
+
+    let mut changed_at = None;
+    for (number, release) in app.status.releases.range(..=live).rev() {
+        if !release.phase.was_live() {
+            continue;
+        }
+        let own = &release.template;
+        if (own.package, &own.program, &own.env) != (template.package, &template.program, &template.env) {
+            return (now.since_ms(changed_at?) < RELEASE_SUSPECTED_MS).then_some(*number);
+        }
+        changed_at = Some(release.live_at);
+    }
+    None
 }
 
 /// Plans the probes of the databases and shares that an application uses.

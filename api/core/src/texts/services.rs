@@ -29,6 +29,7 @@ scp_model::catalogue! {
     replace() = "Replace it";
     see_members() = "See its members";
     see_log() = "See its log";
+    undo_recent_release() = "The errors follow a new release. To return to the one before";
     finish_upgrade_see_each_server() = "Finish the upgrade. See each server's release";
     enlarge() = "Enlarge it";
     wait_continues_by_itself() = "Wait: it continues by itself. See its progress";

@@ -3,7 +3,7 @@
 use scp_client::v1;
 use scp_model::{
     ProjectId, Text, message, texts as terms,
-    verdict::{DatabaseRefusal, ServiceKind, Step, Verdict},
+    verdict::{Cause, DatabaseRefusal, ServiceKind, Step, Verdict},
 };
 
 use crate::{probes::Service, texts, view::Names};
@@ -16,7 +16,15 @@ pub fn result(service: &Service, verdict: &Verdict, names: Names) -> v1::ProbeRe
     result.needs_upgrade = cause.is_old_release();
     result.cause = cause.code().to_owned();
     result.reason = names.words(cause.text()).into();
-    result.remedy = remedy(&cause.step(), service.kind, &service.id, service.project, names).into();
+
+    let mut next_step = remedy(&cause.step(), service.kind, &service.id, service.project, names);
+    if matches!(cause, Cause::Requests(_) | Cause::PagesLost(_))
+        && let Some(release) = service.replaced_release
+    {
+        let rollback = format!("scpctl app rollback {} {release}", service.id);
+        next_step = next_step.then(&texts::undo_recent_release().colon(&rollback));
+    }
+    result.remedy = next_step.into();
     result
 }
 

@@ -181,6 +181,14 @@ fn the_first_line_of_status_and_wait_follow_real_requests() {
 
 /// Runs only with the slow tests.
 #[test]
+fn a_release_goes_live_only_if_its_pages_are_no_worse() {
+    if is_slow() {
+        play(&Options { count: 3, libvirt: true }, &["comparison"]);
+    }
+}
+
+/// Runs only with the slow tests.
+#[test]
 fn a_services_verdict_follows_what_its_visitors_get() {
     if is_slow() {
         play(&Options { count: 3, libvirt: true }, &["verdict"]);

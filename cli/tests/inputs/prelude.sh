@@ -115,3 +115,4 @@ within() {
 . "$HERE/quiet.sh"
 . "$HERE/outbound.sh"
 . "$HERE/alerts.sh"
+. "$HERE/comparison.sh"

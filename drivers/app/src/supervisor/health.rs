@@ -205,12 +205,8 @@ fn check_answer(instance: &Instance, trail: &Trail, answer: &Answer) -> Verdict 
     }
 }
 
-/// Whether the process accepts connections, at its port or at a wrong one.
-pub(super) async fn is_listening(instance: &Instance, prepared: &Prepared) -> bool {
-    !other_ports(prepared).is_empty() || instance.network.connect(prepared.launch.port).await.is_ok()
-}
-
-fn other_ports(prepared: &Prepared) -> Vec<u16> {
+/// The listening ports, without that of the process and the fixed ones of its supervisor.
+pub(super) fn other_ports(prepared: &Prepared) -> Vec<u16> {
     let mut others = net::ports(prepared.sandbox.first(), TcpState::Listening);
     others.retain(|port| {
         !relay::is_own_port(*port)

@@ -142,7 +142,7 @@ pub(crate) fn main(file: &Path) -> io::Result<()> {
         spec,
         is_starting: true.into(),
         awaits_first_answer: true.into(),
-        queries: 0.into(),
+        queries: AtomicUsize::new(0),
         has_got_answer: false.into(),
     });
     let mut builder = tokio::runtime::Builder::new_current_thread();

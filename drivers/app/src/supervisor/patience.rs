@@ -117,17 +117,23 @@ pub(super) async fn start_stalled(instance: &Instance, prepared: &Prepared, limi
     let serves_pages = comparison::serves_pages(instance, prepared);
     let has_image_check =
         prepared.entry_point.as_ref().is_some_and(|entry_point| entry_point.check.is_some());
+    let first_ports = health::other_ports(prepared);
     let mut left = limit;
     while !left.is_zero() {
         let activity = watch_tick(instance, prepared.sandbox.group()).await;
         let may_continue = start.elapsed() < PROGRESS_COUNTS_FOR;
-        let is_listening = timeout(TICK, health::is_listening(instance, prepared)).await.unwrap_or(true);
-        let is_preparing = serves_pages && !is_listening;
+        let connected = timeout(TICK, instance.network.connect(prepared.launch.port)).await;
+        let is_preparing = serves_pages && matches!(connected, Ok(Err(_)));
+        drop(connected);
+
+        // A server at the wrong port may print for ever.
+        let listens_elsewhere = health::other_ports(prepared).iter().any(|port| !first_ports.contains(port));
+        let has_printed = activity.has_printed && !listens_elsewhere;
         let is_working = activity.is_busy || activity.has_queried;
         // An image's check runs in the sandbox, where its work looks like the application's.
         let is_answering = serves_pages && !has_image_check && instance.awaits_first_answer.load(Relaxed);
 
-        if may_continue && is_preparing && (activity.has_printed || is_working) {
+        if may_continue && is_preparing && (has_printed || is_working) {
             left = limit;
             touch(&instance.common_paths().progress());
         } else if may_continue && is_answering && is_working {

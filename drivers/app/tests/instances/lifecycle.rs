@@ -26,6 +26,7 @@ crate::tests!(
     nightly: a_hung_supervisor_is_replaced, load_follows_the_cpu_time,
     a_live_release_waits_for_its_database_without_a_restart,
     a_start_that_waits_for_a_disk_gets_more_time,
+    a_start_outlasts_its_time_limit_only_while_it_makes_progress,
     an_instance_that_lost_writes_on_a_full_disk_gets_a_new_one
 );
 
@@ -172,6 +173,18 @@ async fn a_start_that_waits_for_a_disk_gets_more_time() {
         "mountpoint disk; exec 3< disk; fsfreeze -f /dev/fd/3; sleep 7; fsfreeze -u /dev/fd/3",
     );
     node.start(&app).await;
+}
+
+async fn a_start_outlasts_its_time_limit_only_while_it_makes_progress() {
+    let node = Node::new();
+    let steps = "for step in 1 2 3 4 5 6; do echo $step; sleep 1; done";
+    let mut migrating = with_command(&node, &format!("{steps}; busybox httpd -f -p $PORT"));
+    migrating.order.program.health.timeout_s = 3;
+    node.start(&migrating).await;
+
+    let mut stuck = with_command(&node, "echo began; sleep 1000");
+    stuck.order.program.health.timeout_s = 2;
+    assert!(node.failure(&stuck).await.contains("not healthy within 2 s"));
 }
 
 async fn an_instance_that_lost_writes_on_a_full_disk_gets_a_new_one() {

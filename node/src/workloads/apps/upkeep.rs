@@ -11,7 +11,7 @@ use scp_host::replaced::packages_changed_at;
 use scp_model::{
     Actor, Command, Digest, Kind, Level, NodeId, Report, ResourceId, Unit,
     app::order::{InstanceFact, InstanceRun},
-    command::ReportBatch,
+    fact::ReportBatch,
 };
 use scp_state::State;
 use tokio::{sync::watch, task::JoinSet, time::Instant};

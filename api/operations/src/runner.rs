@@ -31,7 +31,9 @@ use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use super::{POLL_INTERVAL, codes, queue::take_slot, workflow::seal};
+use super::{
+    POLL_INTERVAL, codes, kinds::app::failed_update::start_returns, queue::take_slot, workflow::seal,
+};
 
 /// Pause in loops that react to state changes, because a busy city applies thousands of commands a second.
 pub(super) const DEBOUNCE: Duration = Duration::from_millis(50);
@@ -61,7 +63,10 @@ pub async fn run_assigned(server: Server, stop: CancellationToken) {
     while let Some(Ok(())) = stop.run_until_cancelled(applied.changed()).await {
         // Check again after a pause, because the applied index is published slightly before the state.
         stop.run_until_cancelled(sleep(DEBOUNCE)).await;
-        adopt_current(&server).await;
+        if let Ok(snapshot) = server.shared.cluster.read(Consistency::Stale).await {
+            adopt(&server, &snapshot.state);
+            stop.run_until_cancelled(start_returns(&server, &snapshot.state)).await;
+        }
     }
 }
 

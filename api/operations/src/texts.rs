@@ -6,6 +6,8 @@ scp_model::catalogue! {
     persistent_application_keeps_snapshots_from() = "a persistent application keeps the snapshots from before its last three pushes, for seven days";
     restore_backup_instead() = "Restore a backup instead";
     app_rolling_out_release(name) = "app {name} is rolling out a release";
+    no_room_for_returned_database(name) = "the servers have no room for a restored database of app {name}";
+    returns_to_restore_point(name, release, time) = "Application {name} returns to release {release} as it was at {time}, without all that was written since";
 
     has_no_intact_backup_for() = "it has no intact backup for the chosen time and target";
     warning_later_rows_lack_files(title, at) = "warning: the rows that {title} got after {at} may lack their files";

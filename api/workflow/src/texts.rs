@@ -19,4 +19,13 @@ scp_model::catalogue! {
     push_again_to_accept() = "to let it go live with such pages, push again with this option";
 
     release(number, state) = "release {number} is {state}";
+
+    update_data_returns() = "the update has failed, and the data returns to its restore point";
+    update_data_returned(time, release) = "the files and databases have returned to {time}. What release {release} wrote is set aside";
+    update_data_kept(name, release) = "{name} keeps its data as the failed release {release} left it, because the city could not return it safely";
+    to_return_to_earlier_data() = "To return to the data from before the update";
+    to_accept_kept_data() = "To accept the data as it is";
+    older_release_may_need_its_data() = "An older release may not run on newer data. To return to its data too";
+    state_forgotten_migration() = "If this version needs a migration, push with --release COMMAND";
+    see_whole_release_log() = "The whole log";
 }

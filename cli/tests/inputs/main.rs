@@ -261,6 +261,14 @@ fn an_application_returns_to_a_backup_in_place_and_to_its_newer_state() {
     }
 }
 
+/// Runs only with the slow tests.
+#[test]
+fn a_failed_update_returns_to_its_restore_point() {
+    if is_slow() {
+        play(&Options { count: 1, libvirt: true }, &["failed-updates"]);
+    }
+}
+
 #[test]
 fn every_listed_point_can_be_restored() {
     play(&Options { count: 1, libvirt: true }, &["places"]);

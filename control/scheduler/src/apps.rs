@@ -298,6 +298,7 @@ impl<'a> Plan<'_, 'a> {
         let state = self.round.state;
         let Some(release) = self.app.status.releases.get(&release) else { return false };
         state.awaited_data(release).is_none()
+            && !self.app.status.is_returning()
             && !state.is_held_by_restore(Subject::Resource(self.app.resource.key()))
     }
 

@@ -46,6 +46,7 @@ export const TOPICS: [code: RegExp, title: Label, section: string, route?: strin
   [/^any_login/, APP, "database-logins/bindings-of-release-04", "apps"],
   [/private|exposed/, APP, "applications/private-files", "apps"],
   [/^app_(unavailable|maintenance)/, APP, "monitoring/services", "apps"],
+  [/^app_update_failed/, APP, "app-files/a-failed-update", "apps"],
   [/^pages_/, APP, "monitoring/missing-and-slow-pages", "apps"],
   [/^app_/, APP, "applications/troubleshooting", "apps"],
   [/^database_(under|unavailable)/, DATABASE, "databases/when-a-server-is-lost", "databases"],

@@ -47,6 +47,9 @@ pub fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Option<Stri
         return (phase, None);
     }
 
+    if status.is_returning() {
+        return (v1::AppPhase::Deploying, Some(scp_workflow::texts::update_data_returns().into()));
+    }
     if let Some(number) = status.next
         && let Some(next) = status.newest()
     {

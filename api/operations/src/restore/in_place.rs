@@ -204,7 +204,7 @@ pub async fn switch(run: &mut Run, switch: &SwitchData) -> Result<(), Problem> {
 }
 
 /// Waits until each restored database has the replica that its commits need, because its clients would wait as long.
-async fn await_replicas(run: &mut Run, switch: &SwitchData) -> Result<(), Problem> {
+pub(crate) async fn await_replicas(run: &mut Run, switch: &SwitchData) -> Result<(), Problem> {
     let started_at = Instant::now();
     for subject in run.call.made(run.record())?.created.clone() {
         let Subject::Resource(ResourceKey { kind: Kind::Database, id }) = subject else { continue };

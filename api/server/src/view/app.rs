@@ -10,6 +10,7 @@ use scp_model::{
         HealthKind, Template,
         order::{InstanceRun, Load},
         status::{Instance, Release, ReleasePhase, Task, TaskPhase},
+        update::{AppUpdate, AppUpdatePhase},
     },
     login_url::LoginUrl,
     site::Site,
@@ -77,6 +78,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         staff_only: staff_only(state, &spec.site),
         release: status.live,
         next_release: status.next,
+        failed_update: status.update.and_then(|update| failed_update(state, update)),
         runtime: program.root.as_ref().map_or_else(|| program.runtime.to_string(), ToString::to_string),
         runtime_version: program.root_spec().map(|root| root.name.to_string()),
         packages: program.packages.iter().cloned().collect(),
@@ -113,6 +115,17 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         releases: releases(state, record),
         tasks: status.tasks.iter().map(|(number, record)| task(*number, record)).collect(),
     }
+}
+
+fn failed_update(state: &State, update: AppUpdate) -> Option<v1::AppFailedUpdate> {
+    let data = match update.phase {
+        AppUpdatePhase::Running => return None,
+        AppUpdatePhase::Returning => v1::AppUpdateData::Returning,
+        AppUpdatePhase::Returned => v1::AppUpdateData::Returned,
+        AppUpdatePhase::Kept | AppUpdatePhase::Resumed => v1::AppUpdateData::Kept,
+    };
+    let restore_point = state.has_restore_point(update).then_some(v1::Time(update.at));
+    Some(v1::AppFailedUpdate { release: update.release, data, restore_point })
 }
 
 fn bound_databases(state: &State, app: AppRecord<'_>) -> Vec<v1::AppDatabase> {

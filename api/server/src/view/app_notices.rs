@@ -103,8 +103,26 @@ pub(super) fn warn(state: &State, names: Naming<'_>, out: &mut Warnings) {
         out.add_coded("app_degraded", &message, &remedy).about(resource.id).of_project(resource.project);
     }
 
+    warn_of_failed_updates(state, names, out);
     warn_of_certificates(state, names, out);
     warn_of_wildcard(state, out);
+}
+
+fn warn_of_failed_updates(state: &State, names: Naming<'_>, out: &mut Warnings) {
+    let failed = state.apps().filter_map(|app| Some((app, app.status.update?)));
+    for (app, update) in failed.filter(|(_, update)| update.has_kept_data()).take(WARNINGS_EACH) {
+        let resource = app.resource;
+        let name = names.of(&resource.name, resource.id);
+        let argument = names.argument(&resource.name, resource.id);
+        let point = if state.has_restore_point(update) { app.status.live } else { None };
+
+        let message = scp_workflow::texts::update_data_kept(&name, &update.release);
+        let remedy = scp_workflow::wait::failed_update::choices(&argument, point);
+        out.add("app_update_failed", message, remedy)
+            .about(resource.id)
+            .of_project(resource.project)
+            .critical();
+    }
 }
 
 fn warn_of_certificates(state: &State, names: Naming<'_>, out: &mut Warnings) {

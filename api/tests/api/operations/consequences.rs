@@ -27,6 +27,7 @@ async fn a_rollback_with_data_replaces_the_data() {
     add_revertible_app(&city).await;
     let lines = dry_run(&city, "member", "POST /v1/apps/shop/revert", json!({})).await;
     assert_has(&lines, "replaces: Application shop returns to its earlier files and databases.");
+    assert_has(&lines, "replaces: Application shop returns to release 1 as it was at ");
 }
 
 #[tokio::test]

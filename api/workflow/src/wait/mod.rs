@@ -1,6 +1,7 @@
 //! Waits until an object has reached a state, and shows what is missing meanwhile.
 
 pub mod drain;
+pub mod failed_update;
 pub mod probe;
 pub mod rollout;
 

@@ -12,6 +12,7 @@ use scp_client::{
 use scp_model::{app::PLACEMENT_MINUTES_MAX, texts as terms};
 use tokio::time::{Instant, sleep};
 
+use super::failed_update;
 use crate::{
     Error, Exit, Host, Result,
     logs::{self, Tail},
@@ -82,6 +83,9 @@ fn judge_release(app: &v1::App, number: u64) -> Verdict {
     };
 
     match release.phase.as_str() {
+        "failed" if failed_update::is_returning(app, number) => {
+            Verdict::Waiting(texts::update_data_returns().into())
+        }
         // The release is live, but wait for its remaining instances. If no older release is serving, a
         // release goes live as soon as its first instance is healthy.
         "live" if is_completing(app) => Verdict::Waiting(health(app)),
@@ -141,8 +145,12 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
             ["build", "stage", "release"].contains(&instance.name.as_str())
                 || (is_new && instance.phase == "starting")
         };
+        let is_returning =
+            app.spec.failed_update.as_ref().is_some_and(|update| update.data == v1::AppUpdateData::Returning);
         if outage.is_none()
-            && (app.spec.awaited_runtime.is_some() || app.spec.instances.iter().any(is_preparing))
+            && (app.spec.awaited_runtime.is_some()
+                || is_returning
+                || app.spec.instances.iter().any(is_preparing))
         {
             host.extend_wait(start.elapsed().as_secs());
         }
@@ -169,7 +177,7 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
                         .remedy(format!("scpctl app show {0}; scpctl app logs {0}", app.name)),
                 });
             }
-            Verdict::Waiting(_) if outage.is_some() => {}
+            Verdict::Waiting(_) if outage.is_some() || is_returning => {}
             Verdict::Waiting(_) => progress.check_placement(&app, &client).await?,
         }
 
@@ -210,6 +218,7 @@ async fn failure(app: &Application, release: Option<u64>, why: String, client: &
     if app.spec.release.is_some() && why.contains("GET /") && why.contains(" returned ") {
         error.why.push(texts::push_again_to_accept().colon(&"--accept").into());
     }
+    error.why.extend(release.and_then(|failed| failed_update::outcome(app, failed)).map(String::from));
 
     if app.spec.release.is_none()
         && let Some(share) = app.spec.persistent_share.as_ref()
@@ -244,7 +253,11 @@ async fn failure(app: &Application, release: Option<u64>, why: String, client: &
         ));
     }
 
-    error.remedy(format!("correct that and repeat the command. The whole log: scpctl app logs {name}"))
+    let log = format!("scpctl app logs {name}");
+    match release.and_then(|failed| failed_update::remedy(app, failed)) {
+        Some(likely) => error.remedy(likely.then(&texts::see_whole_release_log().colon(&log))),
+        None => error.remedy(format!("correct that and repeat the command. The whole log: {log}")),
+    }
 }
 
 /// The error for a wait that ended because no node is feasible.

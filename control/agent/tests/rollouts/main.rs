@@ -2,6 +2,7 @@
 
 mod capacity;
 mod city;
+mod failed_updates;
 #[path = "../../../../sim/src/instances.rs"]
 #[allow(dead_code, reason = "the simulator uses more of it")]
 mod instances;

@@ -19,7 +19,7 @@ use crate::{
     releases::run_task,
 };
 
-const FILES: ResourceId = ResourceId::from_u128(9);
+pub const FILES: ResourceId = ResourceId::from_u128(9);
 const ONE: Scale = Scale { min: 1, max: 1 };
 
 fn make_persistent(app: &mut App) {
@@ -35,7 +35,7 @@ fn with_share(names: &[&str]) -> ControlPlane {
     city
 }
 
-fn wiki() -> ControlPlane {
+pub fn wiki() -> ControlPlane {
     let mut city = with_share(&["n1", "n2", "n3"]);
     city.create(|app| {
         make_persistent(app);

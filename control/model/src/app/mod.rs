@@ -15,6 +15,7 @@
 //! | [`service`] | the containers or workers within one instance |
 //! | [`serving`] | which of its files are not served |
 //! | [`settings`] | what an administrator sets once for the city |
+//! | [`update`] | the restore point of an update, and what follows its failure |
 
 pub mod baseline;
 pub mod cron;
@@ -27,6 +28,7 @@ pub mod service;
 pub mod serving;
 pub mod settings;
 pub mod status;
+pub mod update;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

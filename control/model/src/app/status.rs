@@ -11,7 +11,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Template, logins::LoginStatus, order::InstanceRun};
+use super::{
+    Template,
+    logins::LoginStatus,
+    order::InstanceRun,
+    update::{AppUpdate, AppUpdatePhase},
+};
 use crate::{Epoch, ImageId, Name, NodeId, ResourceId, Resources, Since, Timestamp};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,9 +42,21 @@ pub struct AppStatus {
     pub failures: Option<Failures>,
     #[serde(default, with = "Since::<5>")]
     pub logins: LoginStatus,
+    /// The last update that has recorded a restore point, until a release goes live.
+    #[serde(default, with = "Since::<5>")]
+    pub update: Option<AppUpdate>,
 }
 
 impl AppStatus {
+    pub fn update_in(&self, phase: AppUpdatePhase) -> Option<AppUpdate> {
+        self.update.filter(|update| update.phase == phase)
+    }
+
+    /// Whether the data is returning to the restore point of a failed update.
+    pub fn is_returning(&self) -> bool {
+        self.update_in(AppUpdatePhase::Returning).is_some()
+    }
+
     /// Whether a release must stay. The last one does, because the next release's number follows from it.
     pub fn needs_release(&self, number: u64) -> bool {
         let last = self.releases.keys().next_back().copied();

@@ -15,6 +15,8 @@ use crate::{Epoch, ImageId, NodeId, OperationId, ResourceId, Timestamp, database
 pub const SNAPSHOTS_MAX: usize = 32;
 /// An application keeps the snapshots of this many releases.
 pub const RELEASE_SNAPSHOTS_MAX: usize = 3;
+/// It also keeps this many of updates that have not gone live. Each leaves its restore point and its abandoned files.
+pub const ATTEMPT_SNAPSHOTS_MAX: usize = 12;
 /// A volume keeps the snapshots of this many exports.
 pub const EXPORT_SNAPSHOTS_MAX: usize = 2;
 /// Lifetime of a snapshot that no image owns yet. It is long enough for a share's file system syncs to finish.

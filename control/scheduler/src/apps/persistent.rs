@@ -5,7 +5,7 @@
 //!  drain:    stop the instance ─▶ the share's server moves ─▶ start there
 //! ```
 //! The router holds requests between the stop and the start. An instance is stopped only if its successor has a place. If the
-//! new release fails, the live one starts again, and merges the files back.
+//! new release fails, the live one starts again: after the data has [returned](scp_model::app::update), or else on the kept data.
 
 use scp_model::{
     NodeId, ResourceId, Unit,
@@ -13,6 +13,7 @@ use scp_model::{
         Template,
         order::InstanceRun,
         status::{Instance, Job, ReleasePhase},
+        update::AppUpdatePhase,
     },
     command::AppStep,
     node::Node,
@@ -205,7 +206,12 @@ impl<'a> Plan<'_, 'a> {
         let is_merging =
             !web.is_empty() && web.iter().all(|(_, instance)| instance.run == InstanceRun::Starting);
         let lacks_files = web.is_empty() && self.awaits_files(live);
-        !self.is_switching() && self.rivals_of(live).next().is_none() && !is_merging && !lacks_files
+        let is_updated = self.app.status.update_in(AppUpdatePhase::Running).is_some();
+        !self.is_switching()
+            && !is_updated
+            && self.rivals_of(live).next().is_none()
+            && !is_merging
+            && !lacks_files
     }
 
     /// Keeps the only instance of the live release running on the share's server.

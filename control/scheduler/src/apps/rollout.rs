@@ -55,6 +55,7 @@ impl<'a> Plan<'_, 'a> {
         let state = self.round.state;
         let release = self.app.status.releases.get(&number)?;
         if self.instances().any(|(_, instance)| instance.release == number)
+            || self.app.status.is_returning()
             || state.is_held_by_restore(Subject::Resource(self.app.resource.key()))
         {
             return None;

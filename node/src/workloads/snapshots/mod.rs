@@ -14,7 +14,7 @@ use futures::future::{BoxFuture, try_join_all};
 use scp_backend::ClusterError;
 use scp_model::{
     Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Subject, Text, Unit, VmId,
-    app::InstanceKey,
+    app::{InstanceKey, update::AppUpdatePhase},
     fact::ReportBatch,
     vm::{VmPhase, snapshot::SnapshotConsistency},
     volume::{
@@ -314,7 +314,11 @@ fn due_before_merge(state: &State, key: InstanceKey) -> Option<(ResourceId, Snap
 
     let share = old.persistence.as_ref()?.share;
     let owner = SnapshotOwner::Release { app: key.app, live, next };
+    // The data of a failed update is no restore point until the live release has been healthy on it.
+    let keeps_point =
+        status.update_in(AppUpdatePhase::Kept).is_some_and(|update| state.has_restore_point(update));
     let is_due = instance.release == next
+        && !keeps_point
         && instance.job.merges()
         && new.persistence.is_some()
         && (old.package, &old.program) != (new.package, &new.program)

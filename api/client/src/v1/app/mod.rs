@@ -50,6 +50,9 @@ pub struct App {
     pub release: Option<u64>,
     /// The release that is being rolled out.
     pub next_release: Option<u64>,
+    /// Present from the failure of a release that may have written until another one goes live.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_update: Option<AppFailedUpdate>,
     /// The runtime, such as `php` or `php7.4`.
     pub runtime: String,
     pub warnings: Vec<String>,
@@ -150,6 +153,25 @@ pub struct AppInstance {
     pub message: Option<String>,
     pub since: Time,
     pub addresses: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AppFailedUpdate {
+    pub release: u64,
+    pub data: AppUpdateData,
+    /// The time of the live release's restore point; absent if there is none.
+    pub restore_point: Option<Time>,
+}
+
+/// What has become of the files and databases that a failed release may have changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AppUpdateData {
+    /// They are returning to the restore point, and nothing runs meanwhile.
+    Returning,
+    Returned,
+    /// They stay as the release left them, because a return could lose other writes, or has failed.
+    Kept,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -1,4 +1,6 @@
 //! Operations on applications.
 
+pub(crate) mod failed_update;
+pub mod point;
 pub(crate) mod push;
 pub mod rollback;

@@ -1,21 +1,22 @@
-//! A rollback with data: a persistent application returns to the snapshot from before a push.
+//! A rollback with data: a persistent application returns to a [restore point](super::point).
 //!
 //! ```text
-//! restore the databases as new ones ─▶ publish ─▶ stop ─▶ snapshot ─▶ revert the share ─▶ new release ─▶ start
+//! restore the databases as stand-ins ─▶ publish ─▶ stop ─▶ snapshot ─▶ revert the share ─▶ switch ─▶ new release ─▶ start
 //! ```
-//! The former databases stay, and the new snapshot has the newer files, so a second rollback undoes the first.
+//! The former databases and the new snapshot have the newer data, so a second rollback undoes the first. The return of a
+//! failed update has the same steps, without a stop, a new release and a start.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use async_trait::async_trait;
-use scp_api_core::{authorize::Action, resource::scope, run::Run};
+use scp_api_core::{authorize::Action, resource::scope, run::Run, view::database::obstacle};
 use scp_backend::Consensus;
 use scp_client::{
     problem::Code,
     v1::{self, Problem},
 };
 use scp_model::{
-    Actor, Command, Digest, ImageId, Kind, Name, Proposal, Report, RequestId, ResourceId, ResourceKey, Text,
+    Actor, Command, Digest, ImageId, Kind, Name, Proposal, Report, RequestId, ResourceId, ResourceKey,
     Timestamp, Unit,
     app::{App, Template},
     command::{CancelTask, ChangeResource, CreateResource, DeleteResource},
@@ -31,15 +32,15 @@ use scp_model::{
 };
 use scp_state::{State, apps::AppRecord};
 use scp_workflow::Host;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
+use super::point::{Plan, next_number, refused};
 use crate::{
     Runner, Steps,
     admission::{revert::have_not_failed, rollback},
-    restore::data::renew,
+    restore::{data::renew, in_place::await_replicas},
     texts,
 };
 
@@ -47,101 +48,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Base timeout, which outlasts the failover of a server. A revert also gets a second for each MiB of the
 /// share.
 const WAIT_S: u64 = 600;
-
-#[derive(Serialize, Deserialize)]
-pub struct Plan {
-    app: ResourceId,
-    share: ResourceId,
-    snapshot: ImageId,
-    at: Timestamp,
-    /// The release to return to.
-    release: u64,
-    live: u64,
-    /// The release that the rollback creates.
-    next: u64,
-    /// The databases of `release`, each with the id of its restored copy.
-    databases: Vec<(ResourceId, ResourceId)>,
-}
-
-fn refused(name: &Name, why: &str) -> Problem {
-    wrong_state(name, format!("app {name} {why}").into())
-}
-
-fn wrong_state(name: &Name, detail: Text) -> Problem {
-    Problem::new(Code::WrongState, detail)
-        .remedy(texts::see_state().colon(&format!("scpctl app show {name}")))
-}
-
-fn next_number(app: AppRecord<'_>) -> u64 {
-    app.status.releases.keys().next_back().map_or(1, |last| last + 1)
-}
+/// How long the return of a failed update waits for servers to take a restored database.
+const PLACEMENT_S: u64 = 15;
 
 impl Plan {
-    /// Plans a rollback to the newest snapshot of the release `wanted`, or to that of the latest push.
-    fn from_snapshot(state: &State, app: AppRecord<'_>, wanted: Option<u64>) -> Option<Self> {
-        let id = app.resource.id;
-        let share = app.spec.template.persistence.as_ref()?.share;
-        let status = state.storage.volumes.get(&share)?;
-        let (snapshot, release, pushed) = status.snapshots.iter().rev().find_map(|snapshot| {
-            let SnapshotOwner::Release { app, live, next } = snapshot.owner else { return None };
-            (app == id && wanted.is_none_or(|wanted| wanted == live)).then_some((snapshot, live, next))
-        })?;
-
-        // If no release was requested, the snapshot must be from the latest push. A push takes no snapshot when the
-        // volume is at its snapshot limit, and the rollback must not fall back to an earlier push's data.
-        let package = |number: u64| app.status.releases.get(&number).map(|release| release.template.package);
-        if wanted.is_none() && ![release, pushed].map(package).contains(&package(app.status.live?)) {
-            return None;
-        }
-
-        let bindings = app.status.releases.get(&release)?.template.databases.values();
-        let databases = bindings.map(|binding| (binding.database, ResourceId(Uuid::now_v7()))).collect();
-        let live = app.status.live?;
-        let next = next_number(app);
-        let at = snapshot.at;
-        let plan = Self { app: id, share, snapshot: snapshot.id, at, release, live, next, databases };
-        (!state.snapshot_sources(status, snapshot).is_empty()).then_some(plan)
-    }
-
-    pub fn new(state: &State, app: AppRecord<'_>, wanted: Option<u64>) -> Result<Self, Problem> {
-        let id = app.resource.id;
-        let name = &app.resource.name;
-        let plan = Self::from_snapshot(state, app, wanted).ok_or_else(|| {
-            wrong_state(name, texts::app_has_no_snapshot_release(name))
-                .reason(texts::persistent_application_keeps_snapshots_from())
-                .remedy(texts::restore_backup_instead().colon(&"scpctl backup list"))
-        })?;
-
-        if app.status.next.is_some() {
-            return Err(wrong_state(name, texts::app_rolling_out_release(name)));
-        }
-
-        let exists = |id: ResourceId| {
-            let database = state.resources.get(&ResourceKey { kind: Kind::Database, id });
-            database.is_some_and(|resource| !resource.is_trashed())
-        };
-
-        if !plan.databases.iter().all(|(original, _)| exists(*original)) {
-            let why = format!("had a database in release {} that is deleted", plan.release);
-            return Err(refused(name, &why).remedy("Look for it in the trash: scpctl trash list"));
-        }
-
-        let shares_data = |template: &Template| {
-            template.shares().any(|share| share == plan.share)
-                || template
-                    .databases
-                    .values()
-                    .any(|binding| plan.databases.iter().any(|(own, _)| *own == binding.database))
-        };
-
-        if let Some(other) = state.apps().find(|app| app.resource.id != id && shares_data(&app.spec.template))
-        {
-            return Err(refused(name, &format!("shares its data with app {}", other.resource.name)));
-        }
-
-        Ok(plan)
-    }
-
     fn app<'a>(&self, run: &'a Run) -> Result<AppRecord<'a>, Problem> {
         run.call.state.app(self.app).ok_or_else(|| Problem::not_found("app", &self.app.to_string()))
     }
@@ -149,12 +59,16 @@ impl Plan {
     /// The command that restores the database `of` to the snapshot's moment.
     fn copy_database(&self, run: &Run, of: ResourceId, id: ResourceId) -> Result<Command, Problem> {
         let resource = run.call.find_resource(Kind::Database, &of.to_string(), None)?;
-        let source = run.call.made(run.call.state.spec_of::<Database>(of))?;
+        let present = run.call.made(run.call.state.spec_of::<Database>(of))?;
         let old = &resource.name;
-        if !source.period().contains(self.at) {
+
+        // The backups of a moment before a switch are with the database that the switch has set aside.
+        let of = resource.holder_at(self.at).unwrap_or(of);
+        let source = run.call.state.spec_of::<Database>(of);
+        let Some(source) = source.filter(|source| source.period().contains(self.at)) else {
             let why = format!("has database {old}, which was upgraded or restored after the snapshot");
             return Err(refused(&self.app(run)?.resource.name, &why));
-        }
+        };
 
         let name = Name::new(format!("{old}-r{}", self.next))
             .map_err(|error| Problem::invalid_field("database", error.to_string()))?;
@@ -162,6 +76,8 @@ impl Plan {
 
         let copy = Database {
             addresses: Default::default(),
+            users: present.users.clone(),
+            read_only_users: present.read_only_users.clone(),
             restarts: 0,
             outside: None,
             secret: Digest(rand::random()),
@@ -183,7 +99,9 @@ impl Plan {
             ..source.clone()
         };
 
-        run.say(format!("Database {old} is restored as {name}."));
+        if !self.keeps_names {
+            run.say(format!("Database {old} is restored as {name}."));
+        }
         Ok(Command::CreateResource(Box::new(CreateResource {
             id,
             name,
@@ -199,12 +117,24 @@ impl Plan {
                 run.commit(create).await?;
             }
 
+            // The application is down meanwhile, so do not wait for capacity.
+            if self.is_automatic {
+                let overdue = Problem::new(Code::NoRoom, texts::no_room_for_returned_database(&work.name))
+                    .remedy(texts::free_some_or_add_server().colon(&"scpctl node list"));
+                wait(run, PLACEMENT_S, &move |state| has_room(state, id), overdue).await?;
+            }
+
             let host = Runner::new(run, work)?;
             let database = run.call.state.spec_of::<Database>(id);
             host.extend_wait(WAIT_S + database.map_or(0, |database| database.resources.disk_mib));
             scp_workflow::wait::database(&host, host.client().await?, &id.to_string()).await?;
         }
-        renew(run).await
+
+        renew(run).await?;
+        match self.pending_switch(&run.call.state) {
+            Some(switch) => await_replicas(run, &switch).await,
+            None => Ok(()),
+        }
     }
 
     fn template(&self, run: &Run) -> Result<Template, Problem> {
@@ -216,6 +146,9 @@ impl Plan {
             release.ok_or_else(|| refused(&app.resource.name, "has got another release meanwhile"))?;
         let mut template = rollback::restored(state, &app.spec.template, release);
         template.restarts += 1;
+        if self.keeps_names {
+            return Ok(template);
+        }
 
         let copies: BTreeMap<ResourceId, ResourceId> = self.databases.iter().copied().collect();
         for (engine, former) in &release.template.databases {
@@ -304,8 +237,10 @@ impl Plan {
         let own = own.collect();
         discard_snapshots(run.call.cluster(), own).await?;
 
-        let start = self.change(run, Power::Running, None)?;
-        run.commit(start).await?;
+        if !self.is_automatic {
+            let start = self.change(run, Power::Running, None)?;
+            run.commit(start).await?;
+        }
 
         for &(_, id) in &self.databases {
             let key = ResourceKey { kind: Kind::Database, id };
@@ -334,6 +269,56 @@ impl Plan {
         let overdue = refused(name, "is stopped, and the revert of its share does not end");
         wait(run, WAIT_S + volume.size_mib, &is_reverted, overdue).await
     }
+
+    /// Sets the present files and databases aside, and puts those of the restore point in their place.
+    async fn replace_data(&self, run: &mut Run, name: &Name) -> Result<(), Problem> {
+        let taken = self.save_files(run, name).await?;
+
+        // Try the switch first, so that the files do not return without the databases.
+        renew(run).await?;
+        let switch = self.pending_switch(&run.call.state).map(|switch| Command::SwitchData(Box::new(switch)));
+        let tried = switch.clone().map_or(Ok(()), |switch| run.call.step().try_out(switch));
+        if let Err(problem) = tried {
+            return self.abandon(run, taken).await.and(Err(problem));
+        }
+
+        self.revert_files(run, name, taken).await?;
+        if let Err(problem) = have_not_failed(&run.call.state, &[self.share]) {
+            return self.abandon(run, taken).await.and(Err(problem));
+        }
+
+        match switch {
+            Some(switch) => run.commit(switch).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Undoes a failed update. The state keeps the application from starting until this operation has ended.
+    async fn undo_update(&self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
+        if let Some(switch) = self.pending_switch(&run.call.state) {
+            run.call
+                .state
+                .may_switch(&switch)
+                .map_err(|rejection| run.call.refused(None, None, rejection))?;
+        }
+        self.restore_databases(run, work).await?;
+
+        // A restore in place may have made another release live meanwhile.
+        if !self.app(run)?.status.is_returning() {
+            return Err(refused(&work.name, "has got another release meanwhile"));
+        }
+        run.update(OperationUpdate::Publish).await?;
+        self.replace_data(run, &work.name).await
+    }
+}
+
+/// Whether a restored database has a member, and room for the replica that its commits need.
+fn has_room(state: &State, id: ResourceId) -> bool {
+    state.database_with_status(id).is_some_and(|(database, status)| match status.members.len() {
+        0 => false,
+        1 => database.may_be_alone() || obstacle(state, id, database, status).is_none(),
+        _ => true,
+    })
 }
 
 async fn wait(
@@ -364,6 +349,11 @@ impl Steps for AppRollbackSteps {
     async fn run(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
         run.call.may(Action::ResourceManage, scope(work.project))?;
         let plan = Self::parameters(run, work)?;
+        run.say(plan.announcement(&work.name).period().into());
+        if plan.is_automatic {
+            return plan.undo_update(run, work).await.map(|()| Value::Null);
+        }
+
         let has_release =
             run.record().is_some_and(|record| record.is_published) && next_number(plan.app(run)?) > plan.next;
         if !has_release {
@@ -375,12 +365,7 @@ impl Steps for AppRollbackSteps {
             let stop = plan.change(run, Power::Stopped, None)?;
             run.commit(stop).await?;
 
-            let taken = plan.save_files(run, &work.name).await?;
-            plan.revert_files(run, &work.name, taken).await?;
-            if let Err(problem) = have_not_failed(&run.call.state, &[plan.share]) {
-                return plan.abandon(run, taken).await.and(Err(problem));
-            }
-
+            plan.replace_data(run, &work.name).await?;
             let release = plan.change(run, Power::Stopped, Some(plan.template(run)?))?;
             run.commit(release).await?;
         }
@@ -390,7 +375,9 @@ impl Steps for AppRollbackSteps {
         run.commit(start).await?;
 
         for (of, _) in &plan.databases {
-            if let Ok(old) = run.call.find_resource(Kind::Database, &of.to_string(), None) {
+            if !plan.keeps_names
+                && let Ok(old) = run.call.find_resource(Kind::Database, &of.to_string(), None)
+            {
                 let old = &old.name;
                 run.say(format!(
                     "Database {old} keeps the newer data until you delete it: scpctl db delete {old}"

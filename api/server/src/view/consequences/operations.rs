@@ -11,7 +11,7 @@ use scp_model::{
     resource::Resource,
     texts as terms,
 };
-use scp_operations::{restore, workflow};
+use scp_operations::{kinds::app::point::Plan, restore, workflow};
 use scp_workflow::{Request, push::AppPush};
 
 use super::{Effect, Object, Report, access, apps, databases, nodes, tables::rows};
@@ -56,6 +56,9 @@ fn report_start(out: &mut Report<'_>, work: &Workflow) {
             }
         }
         OperationKind::AppRollback => {
+            if let Ok(plan) = workflow::open::<Plan>(out.call.cluster(), work.project, &work.parameters) {
+                out.add(Effect::Replaces, &object, plan.announcement(name));
+            }
             out.add(Effect::Replaces, &object, texts::would_roll_back_data(&object));
             out.add(Effect::Interrupts, &object, texts::would_restart(&object));
         }

@@ -8,6 +8,7 @@ use scp_model::{
         InstanceKey,
         order::{InstanceFact, InstanceRun},
         status::{AppEvent, Failures, Instance, Job, ReleasePhase, TaskPhase},
+        update::AppUpdatePhase,
     },
     command::CreateArchive,
     image::{ImageContent, Visibility},
@@ -52,6 +53,9 @@ impl Change<'_> {
             is_guarded,
         };
         status.instances.insert(key.epoch, instance);
+        if let Some(update) = &mut status.update {
+            update.may_return &= number == update.release;
+        }
 
         let task = match job {
             Job::Task(number) => status.tasks.get_mut(&number),
@@ -243,6 +247,13 @@ impl Change<'_> {
             && matches!(run, InstanceRun::Healthy(_) | InstanceRun::Degraded(_))
         {
             status.failures = None;
+        }
+        if let Some(update) = &mut status.update
+            && update.phase == AppUpdatePhase::Kept
+            && status.live == Some(instance.release)
+            && matches!(run, InstanceRun::Healthy(_) | InstanceRun::Degraded(_))
+        {
+            update.phase = AppUpdatePhase::Resumed;
         }
 
         // A new cause does not reset the time for which the instance has been unhealthy.

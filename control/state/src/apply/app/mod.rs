@@ -9,6 +9,7 @@ mod data;
 mod instance;
 mod logins;
 mod step;
+mod update;
 
 use std::{collections::BTreeSet, mem, sync::Arc};
 
@@ -17,6 +18,7 @@ use scp_model::{
     app::{
         App, InstanceKey, Scale, Template,
         status::{AppEvent, AppStatus, Release, ReleasePhase, Task, TaskPhase},
+        update::{AppUpdate, AppUpdatePhase},
     },
     command::{CancelTask, RunTask},
     message,
@@ -172,6 +174,7 @@ impl Change<'_> {
         let root = self.state.archive_for(&template.program);
         let created_at = self.now();
         let level = self.state.level;
+        self.abandon_update(id);
         let status = self.app_status(id);
         cancel_rollout(status);
 
@@ -278,6 +281,7 @@ impl Change<'_> {
         status.releases.get_mut(&number).expect(KNOWN).phase = ReleasePhase::Failed(why.clone());
         let live = status.newest().map(|live| live.template.clone());
         self.app_event(id, AppEvent::ReleaseFailed { release: number, why });
+        self.abandon_update(id);
 
         let app = self.state.app(id).expect(KNOWN);
         let Some(template) = live else { return };
@@ -348,8 +352,14 @@ impl Change<'_> {
         }
 
         self.remove_instances(id);
+        self.abandon_update(id);
         let status = self.app_status(id);
         cancel_rollout(status);
+
+        // Others may get the data while the application is in the trash.
+        if let Some(update) = status.update_in(AppUpdatePhase::Returning) {
+            status.update = Some(AppUpdate { phase: AppUpdatePhase::Kept, ..update });
+        }
 
         for task in status.tasks.values_mut().filter(|task| !task.has_ended()) {
             task.phase = TaskPhase::Failed { why: "the application was deleted".into(), exit_code: None };
@@ -370,6 +380,7 @@ impl Change<'_> {
         for (id, status) in self.state.apps.statuses.clone() {
             self.remove_instances(id);
             self.app_status(id).failures = None;
+            self.app_status(id).update = None;
             for number in status.tasks.keys() {
                 self.fail_task(id, *number, WHY, None);
             }

@@ -139,7 +139,7 @@ fn may_place(state: &State, app: AppRecord<'_>, number: u64, job: Job, node: Nod
         job.merges() && is_persistent(&number) && rivals.any(|rival| is_persistent(&rival.release));
     let is_beside_share =
         local_share_of(template, job).is_none_or(|share| state.server_of(share) == Some(node));
-    let is_allowed = is_due && !shares_files && is_beside_share;
+    let is_allowed = is_due && !shares_files && is_beside_share && !status.is_returning();
 
     let node = match state.nodes.get(&node) {
         Some(node) if is_allowed => node,
@@ -163,6 +163,7 @@ pub(super) fn promote(change: &mut Change<'_>, app: ResourceId) {
 
     status.releases.get_mut(&release).expect(KNOWN).phase = ReleasePhase::Live;
     status.failures = None;
+    status.update = None;
     status.scaled_at = now;
 
     for old in

@@ -345,6 +345,7 @@ impl Change<'_> {
         if operation.phase != OperationPhase::Running {
             self.abandon_fills_of(operation.id);
             self.end_maintenance(&mut operation);
+            self.end_return(&operation);
             operation.ended_at = Some(self.now());
 
             // Keep the checkpoints of a failed operation: they show what it left behind.

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     ImageId, Kind, Level, NodeId, OperationId, ResourceId, ResourceKey, Subject,
+    app::status::ReleasePhase,
     command::RetireImage,
     image::{Firmware, Image, ImageSource},
     message,
@@ -15,8 +16,8 @@ use scp_model::{
     volume::{
         Volume,
         snapshot::{
-            EXPORT_SNAPSHOTS_MAX, RELEASE_SNAPSHOTS_MAX, SNAPSHOTS_MAX, SnapshotOwner, SnapshotReport,
-            VolumeSnapshot,
+            ATTEMPT_SNAPSHOTS_MAX, EXPORT_SNAPSHOTS_MAX, RELEASE_SNAPSHOTS_MAX, SNAPSHOTS_MAX, SnapshotOwner,
+            SnapshotReport, VolumeSnapshot,
         },
     },
 };
@@ -106,7 +107,9 @@ impl State {
     /// exports.
     fn surplus_snapshots(&self, snapshots: &[VolumeSnapshot]) -> Vec<ImageId> {
         let mut surplus = Vec::new();
-        let mut releases = 0;
+        let mut releases: usize = 0;
+        let mut attempts: usize = 0;
+        let mut saved = BTreeSet::new();
         let mut exports = 0;
 
         // Start with the newest snapshot, so that the oldest ones exceed the limits.
@@ -125,9 +128,17 @@ impl State {
                         snapshot.is_leaving || image.is_deleted || snapshot.holders.is_empty()
                     }
                 }),
-                SnapshotOwner::Release { app, .. } => {
-                    let is_old = releases >= RELEASE_SNAPSHOTS_MAX;
-                    releases += usize::from(snapshot.is_taken);
+                SnapshotOwner::Release { app, live, .. } => {
+                    // Failed updates are counted apart, so that they never displace the last point of a former release.
+                    let release = self.apps.statuses.get(&app).and_then(|status| status.releases.get(&live));
+                    let is_retired = release.is_some_and(|release| release.phase == ReleasePhase::Retired);
+                    let is_repeated = snapshot.is_taken && !saved.insert((app, live));
+                    let is_attempt = self.level >= Level::FIFTH && (is_repeated || !is_retired);
+                    let count = if is_attempt { &mut attempts } else { &mut releases };
+                    let is_old =
+                        *count >= if is_attempt { ATTEMPT_SNAPSHOTS_MAX } else { RELEASE_SNAPSHOTS_MAX };
+                    *count += usize::from(snapshot.is_taken);
+
                     // Keep an old snapshot while an operation on the application runs, because that may be a rollback that needs it.
                     let app = Subject::Resource(ResourceKey { kind: Kind::App, id: app });
                     is_old
@@ -174,6 +185,7 @@ impl Change<'_> {
                     is_leaving: false,
                     saved_mib: 0,
                 });
+                self.begin_update(volume, id, owner);
             }
             (SnapshotReport::Taken { head, holders }, Some(index))
                 if is_whole && status.epoch == *head && !status.snapshots[index].is_taken =>

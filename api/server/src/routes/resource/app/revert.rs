@@ -9,7 +9,7 @@ use scp_api_core::{
 use scp_model::{Kind, Subject, operation::Workflow};
 use scp_operations::{
     Steps,
-    kinds::app::rollback::{AppRollbackSteps, Plan},
+    kinds::app::{point::Plan, rollback::AppRollbackSteps},
     view as operation_view, workflow,
 };
 

@@ -1,0 +1,71 @@
+//! What a failed release has done to an application's data, and what its user can do next.
+
+use std::fmt::Display;
+
+use scp_client::v1::{self, AppPhase, AppUpdateData};
+use scp_model::{Text, app::Runtime};
+
+use crate::texts;
+
+/// Whether the data is returning to its restore point, or the live release is starting on the returned data.
+pub(super) fn is_returning(app: &v1::App, failed: u64) -> bool {
+    let is_starting = app.phase == AppPhase::Unavailable && app.message.is_none();
+    app.failed_update.as_ref().is_some_and(|update| match update.data {
+        AppUpdateData::Returning => update.release == failed,
+        AppUpdateData::Returned => update.release == failed && is_starting,
+        AppUpdateData::Kept => false,
+    })
+}
+
+/// The commands that give up or accept the kept data. `point` is the release whose restore point is from before the update.
+pub fn choices(name: &dyn Display, point: Option<u64>) -> Text {
+    let back = match point {
+        Some(release) => format!("scpctl app rollback {name} {release} --with-data"),
+        None => format!("scpctl backup list {name}"),
+    };
+    let accept = texts::to_accept_kept_data().colon(&format!("scpctl app restart {name}"));
+    texts::to_return_to_earlier_data().colon(&back).then(&accept)
+}
+
+/// What has become of the data, for the error of the release `failed`.
+pub(super) fn outcome(app: &v1::Resource<v1::App>, failed: u64) -> Option<Text> {
+    let update = app.spec.failed_update.as_ref()?;
+    match (update.data, &update.restore_point) {
+        (AppUpdateData::Returned, Some(at)) if update.release == failed => {
+            Some(texts::update_data_returned(at, &failed))
+        }
+        (AppUpdateData::Kept, at) => {
+            let point = at.as_ref().and(app.spec.release);
+            Some(texts::update_data_kept(&app.name, &update.release).then(&choices(&app.name, point)))
+        }
+        (AppUpdateData::Returning | AppUpdateData::Returned, _) => None,
+    }
+}
+
+/// The likely remedy for a release that has failed on a persistent application's data.
+pub(super) fn remedy(app: &v1::Resource<v1::App>, failed: u64) -> Option<Text> {
+    let spec = &app.spec;
+    let digest_of = |number: u64| {
+        spec.releases.iter().find(|release| release.number == number).map(|release| &release.digest)
+    };
+    let digest = digest_of(failed)?;
+
+    let is_other_package = Some(digest) != digest_of(spec.release?);
+    let earlier =
+        spec.releases.iter().rfind(|release| release.phase == "retired" && release.digest == *digest);
+    if let Some(earlier) = earlier
+        && is_other_package
+        && spec.persistent_share.is_some()
+    {
+        let command = format!("scpctl app rollback {} {} --with-data", app.name, earlier.number);
+        return Some(texts::older_release_may_need_its_data().colon(&command));
+    }
+
+    if spec.failed_update.as_ref()?.release != failed {
+        return None;
+    }
+
+    // A Compose file takes no release command.
+    let is_composed = spec.program.runtime == Runtime::Oci.word() && !spec.program.services.is_empty();
+    (!is_composed).then(texts::state_forgotten_migration)
+}

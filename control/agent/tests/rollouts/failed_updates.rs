@@ -1,0 +1,139 @@
+//! What follows the failure of a release that has had a persistent application's data.
+
+use scp_model::{
+    Actor, Command, ImageId, Report, Subject,
+    app::update::{AppUpdate, AppUpdatePhase},
+    operation::{ChangeOperation, OperationChange, OperationKind, OperationUpdate, Work, Workflow},
+    volume::snapshot::{SnapshotOwner, SnapshotReport},
+};
+use scp_state::State;
+
+use crate::{
+    city::{ControlPlane, KEY, SHOP},
+    persistent::{FILES, wiki},
+    releases::run_task,
+    town::{self, PROJECT},
+};
+
+const BROKEN: &[(&str, &str)] = &[("BROKEN", "web")];
+
+/// Pushes, and reports the snapshot that a node takes before the release command. Returns its id.
+fn push(city: &mut ControlPlane, env: &[(&str, &str)]) -> ImageId {
+    city.push(env);
+    let live = city.status().live.expect("a release is live");
+    let next = city.status().next.expect("a release is rolled out");
+    city.run_until(|city| {
+        city.status().instances.values().any(|instance| instance.release == next && instance.job.merges())
+    });
+
+    let id = ImageId::from_u128(next.into());
+    let node = city.town.state.server_of(FILES).expect("the share is served");
+    let share = &city.town.state.storage.volumes[&FILES];
+    let begin = SnapshotReport::Begin(SnapshotOwner::Release { app: SHOP, live, next });
+    let taken =
+        SnapshotReport::Taken { head: share.epoch, holders: share.replicas.keys().copied().collect() };
+    let reports = [begin, taken].map(|report| Report::Snapshot { volume: FILES, id, report });
+    city.town.report_from(node, reports.into());
+    id
+}
+
+fn update(city: &ControlPlane) -> AppUpdate {
+    city.status().update.expect("an update is recorded")
+}
+
+/// Starts the operation of the return, and returns the command that changes it.
+fn start_return(city: &mut ControlPlane) -> impl Fn(OperationChange) -> Command + use<> {
+    let id = State::return_operation(update(city));
+    let subject = Subject::Resource(KEY);
+    let work = Work::Workflow(Workflow {
+        kind: OperationKind::AppRollback,
+        project: Some(PROJECT),
+        subject,
+        name: town::name("shop"),
+        lock: None,
+        parameters: String::new(),
+        files: Vec::new(),
+        wait_s: 0,
+        target: None,
+    });
+
+    let command = move |change| Command::ChangeOperation(Box::new(ChangeOperation { id, subject, change }));
+    city.ask(command(OperationChange::Start { work, runner: city.town.node("n1") }));
+    command
+}
+
+fn complete_return(city: &mut ControlPlane) {
+    let command = start_return(city);
+    let id = State::return_operation(update(city));
+    let operation = city.town.state.operations.get(id).expect("it has started");
+    let runner = operation.runner;
+    let update = OperationUpdate::Succeed(String::new());
+    let succeed = command(OperationChange::Update { epoch: operation.epoch, runner, update });
+    city.town.propose(Actor::Node(runner), succeed).expect("it is the runner");
+    city.settle();
+}
+
+#[test]
+fn nothing_starts_on_the_data_of_a_failed_update_until_it_has_returned() {
+    let mut city = wiki();
+    push(&mut city, BROKEN);
+    city.settle();
+    run_task(&mut city, "true");
+    city.run(60);
+    assert_eq!(update(&city).phase, AppUpdatePhase::Returning);
+    assert!(city.status().instances.is_empty());
+
+    complete_return(&mut city);
+    assert_eq!(update(&city).phase, AppUpdatePhase::Returned);
+    assert_eq!((city.status().live, city.serving().len()), (Some(1), 1));
+}
+
+#[test]
+fn a_release_that_cancels_an_update_waits_for_the_returned_data() {
+    let mut city = wiki();
+    push(&mut city, &[]);
+    city.push(&[]);
+    city.run(15 * 60);
+    assert_eq!((update(&city).phase, city.status().next), (AppUpdatePhase::Returning, Some(3)));
+
+    complete_return(&mut city);
+    assert_eq!((city.status().live, city.status().update), (Some(3), None));
+}
+
+#[test]
+fn the_data_is_kept_if_a_task_could_write_to_it() {
+    let mut city = wiki();
+    run_task(&mut city, "wait");
+    city.settle();
+    push(&mut city, BROKEN);
+    city.settle();
+    assert_eq!((update(&city).phase, city.serving().len()), (AppUpdatePhase::Resumed, 1));
+}
+
+#[test]
+fn the_live_release_starts_if_the_return_does_not_succeed() {
+    let mut city = wiki();
+    push(&mut city, BROKEN);
+    city.settle();
+
+    let command = start_return(&mut city);
+    city.ask(command(OperationChange::Cancel));
+    assert_eq!(update(&city).phase, AppUpdatePhase::Kept);
+    city.settle();
+    assert_eq!(city.serving().len(), 1);
+}
+
+#[test]
+fn failed_updates_never_displace_the_point_of_the_previous_release() {
+    let mut city = wiki();
+    let point = push(&mut city, &[]);
+    city.settle();
+    assert_eq!((city.status().live, city.status().update), (Some(2), None));
+
+    for _ in 0..14 {
+        push(&mut city, BROKEN);
+        city.settle();
+        complete_return(&mut city);
+    }
+    assert!(city.town.state.storage.volumes[&FILES].snapshot(point).is_some());
+}

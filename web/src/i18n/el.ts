@@ -105,6 +105,7 @@ export const catalog: Catalog = {
   "Log in on the command line as {name}": "Σύνδεση στη γραμμή εντολών ως {name}",
   "Log in with {name}": "Σύνδεση με {name}",
   "Mail address": "Διεύθυνση email",
+  "Migration command": "Εντολή μετάπτωσης",
   "Mirror port {name}": "Θύρα κατοπτρισμού {name}",
   "Network card": "Κάρτα δικτύου",
   "Network driver": "Οδηγός δικτύου",

@@ -85,6 +85,7 @@ export const messages = [
   "Log in with {name}",
   "Mail address",
   "Migrate",
+  "Migration command",
   "Mirror port {name}",
   "Network card",
   "Network driver",

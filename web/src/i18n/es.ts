@@ -104,6 +104,7 @@ export const catalog: Catalog = {
   "Log in on the command line as {name}": "Iniciar sesión en la línea de comandos como {name}",
   "Log in with {name}": "Iniciar sesión con {name}",
   "Mail address": "Dirección de correo",
+  "Migration command": "Comando de migración",
   "Mirror port {name}": "Puerto espejo {name}",
   "Network card": "Tarjeta de red",
   "Network driver": "Controlador de red",

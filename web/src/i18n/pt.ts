@@ -104,6 +104,7 @@ export const catalog: Catalog = {
   "Log in on the command line as {name}": "Iniciar sessão na linha de comandos como {name}",
   "Log in with {name}": "Iniciar sessão com {name}",
   "Mail address": "Endereço de e-mail",
+  "Migration command": "Comando de migração",
   "Mirror port {name}": "Porta de espelhamento {name}",
   "Network card": "Placa de rede",
   "Network driver": "Controlador de rede",

@@ -214,6 +214,7 @@ const deployFields = (staged: Staged, existing: Existing) => ({
     memory_mib: blank(numberField(`${t("Memory of each instance")} (MiB)`, 256, 1)),
     runtime: !isCompose(staged) && blank({ label: t("Runtime") }),
     command: !isCompose(staged) && blank({ label: t("Start command") }),
+    release_command: !isCompose(staged) && blank({ label: t("Migration command") }),
   }),
 });
 
@@ -254,6 +255,7 @@ const deploy = (staged: Staged, existing: Existing) =>
       option("--instances", it.instances),
       option("--memory", it.memory_mib && size(Number(it.memory_mib))),
       [option("--runtime", it.runtime), option("--command", it.command), option("--conflicts", it.conflicts)],
+      option("--release", it.release_command),
       changedShared(staged, it.shared)?.map((path) => option("--shared", path)),
       changedShared(staged, it.shared)?.length === 0 && ["--shared", ""],
       Object.entries(readPairs(it.env)).map((pair) => option("--env", pair.join("="))),
@@ -277,6 +279,7 @@ const deploy = (staged: Staged, existing: Existing) =>
         memory_mib: Number(it.memory_mib) || undefined,
         runtime: it.runtime || undefined,
         command: it.command || undefined,
+        release_command: it.release_command || undefined,
         shared: changedShared(staged, it.shared),
         conflicts: it.conflicts || undefined,
         compose: isCompose(staged) ? composeRequest(staged, it) : undefined,

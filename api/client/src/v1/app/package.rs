@@ -227,6 +227,9 @@ pub struct PackageDeploy {
     /// The web process, which must listen on `0.0.0.0:$PORT`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
+    /// The migration, which runs once before the instances of each new package start. Later deployments keep it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release_command: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
     /// Directories that all instances share; an empty list for none.

@@ -70,6 +70,9 @@ pub struct Args {
     /// The web process, which must listen on 0.0.0.0:$PORT [default: detected]
     #[arg(long, short)]
     command: Option<String>,
+    /// The migration, which runs once before the instances of each new package start; later pushes keep it
+    #[arg(long, value_name = "COMMAND")]
+    release: Option<String>,
     /// Number of instances, or a range to scale by load
     #[arg(long, short, value_name = "N|MIN-MAX", value_parser = instances)]
     instances: Option<Instances>,
@@ -190,6 +193,7 @@ impl Args {
             runtime: self.runtime.clone(),
             packages: if_given(&self.package),
             command: self.command.clone(),
+            release: self.release.clone(),
             staff_only: self.staff.change(),
             instances: self.instances,
             disposable: self.disposable.then_some(true),

@@ -338,6 +338,7 @@ fn parse_flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
         name: name.clone(),
         runtime,
         command: body.command.clone(),
+        release: body.release_command.clone(),
         instances,
         disposable: (body.persistent == Some(false)).then_some(true),
         memory_mib: body.memory_mib,

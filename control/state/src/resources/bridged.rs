@@ -44,10 +44,9 @@ impl State {
         let listeners =
             self.nodes.values().flat_map(|node| [node.profile.mesh_address, node.profile.api_address]);
 
-        // A rebuilt city's VMs have their originals' ids and later epochs. The lowest epoch makes the copies yield the LAN.
-        // It also ends the fencing within the city, so it lasts only while `status` asks for the takeover.
-        let is_copy = self.backups.lineage.is_rehearsal || self.awaits_any_takeover();
-        let claimed = |epoch: Epoch| if is_copy { Epoch(0) } else { epoch };
+        // A rehearsal's VMs have their originals' ids and later epochs. The lowest epoch makes the copies yield the LAN.
+        // It also ends the fencing within the city, so any other rebuilt city keeps its epochs.
+        let claimed = |epoch: Epoch| if self.backups.lineage.is_rehearsal { Epoch(0) } else { epoch };
         Some(Lan {
             uplink: self.each::<ExternalNetwork>().position(|(resource, _)| resource.id == external)?,
             servers: server_addresses(self).filter(IpAddr::is_ipv4).collect(),

@@ -304,4 +304,11 @@ fn the_bridged_vm_of_a_rehearsal_yields_the_lan_to_its_original() {
     let node = *world.state.nodes.keys().next().expect("a server");
     assert!(rehearsal.surroundings_of(node).defers_addresses);
     assert!(!world.state.surroundings_of(node).defers_addresses);
+
+    let mut rebuilt = world.state.clone();
+    rebuilt.backups = crate::backup_targets::city().state.backups.clone();
+    let identities = rebuilt.backups.targets.values().map(|target| target.access.identity.clone()).collect();
+    std::sync::Arc::make_mut(&mut rebuilt.backups.lineage).borrowed_targets = identities;
+    assert!(rebuilt.awaits_any_takeover() && rebuilt.surroundings_of(node).defers_addresses);
+    assert_eq!(claim(&rebuilt), claim(&world.state), "a city that was really rebuilt fences its VMs");
 }

@@ -37,13 +37,16 @@ pub struct Needs {
     pub(crate) postgis: Option<Finding>,
     /// The Debian packages of the PHP extensions that `composer.json` requires, and that the runtimes lack.
     pub(crate) php_packages: BTreeSet<String>,
+    /// The build runs Composer, which refuses to work without these extensions.
+    pub(crate) runs_composer: bool,
 }
 
 impl Needs {
     pub(super) fn add_composer_file(&mut self, manifest: &Value) {
         let required = manifest["require"].as_object().into_iter().flat_map(|required| required.keys());
         for extension in required.filter_map(|name| name.strip_prefix("ext-")) {
-            if extensions::availability(extension) == Availability::Addable {
+            let is_waived = !manifest["config"]["platform"][format!("ext-{extension}")].is_null();
+            if extensions::availability(extension) == Availability::Addable && !is_waived {
                 self.php_packages.insert(extensions::package(extension));
             }
         }

@@ -119,6 +119,7 @@ fn composer(index: &Index<'_>, manifest: &Value, found: &mut Detection) {
     let vendor = vendor.unwrap_or_else(|| "vendor".to_owned());
     if has_requirements && !index.below(&vendor).any(|file| file.ends_with(".php")) {
         found.needs_build = true;
+        found.needs.runs_composer = true;
         let reason = texts::package_has_no_so_composer(&vendor);
         found.note(Topic::Dependencies, "composer.json", reason);
     }

@@ -1,4 +1,6 @@
 //! Provides what a package [certainly needs](crate::detect::needs), and says so. What the user has stated wins.
+//!
+//! Building a runtime takes minutes and a Debian mirror, so a push that might work without a build never starts one.
 
 use scp_client::v1;
 use scp_model::database::Engine;
@@ -8,12 +10,22 @@ use crate::{Finding, Topic, detect::Cause, texts};
 
 const OLD_PHP: &str = "php7.4";
 
+/// Whether the application has been pushed, and no release of it has become live.
+fn has_failed(app: &v1::App) -> bool {
+    app.phase == v1::AppPhase::Failed
+}
+
 impl Plan {
-    /// Selects PHP 7.4 for a new application, or for one that has it. An application that runs on PHP 8 never goes back.
-    pub(super) fn select_old_php(&mut self, before: Option<&v1::App>) {
+    /// Selects PHP 7.4 for a new application if the city has it ready, and for one that has failed or has it. An application
+    /// that runs on PHP 8 never goes back.
+    pub(super) fn select_old_php(&mut self, before: Option<&v1::App>, city: &v1::AppSettings) {
         let Some(evidence) = &self.needs.old_php else { return };
-        let has_other_version = before.is_some_and(|app| app.program.root.as_deref() != Some(OLD_PHP));
-        if self.is_version_stated || has_other_version {
+        let Some(runtime) = city.runtimes.iter().find(|runtime| runtime.name == OLD_PHP) else { return };
+        let is_selected = match before {
+            None => !runtime.nodes.is_empty(),
+            Some(app) => has_failed(app) || app.program.root.as_deref() == Some(OLD_PHP),
+        };
+        if self.is_version_stated || !is_selected {
             return;
         }
 
@@ -24,11 +36,22 @@ impl Plan {
 
     /// Adds the extensions without which Composer refuses to build. A package that brings its `vendor/` may work without them,
     /// so it does not wait for the city to build a runtime, and only keeps those that the application has.
-    pub(super) fn select_packages(&mut self, before: Option<&v1::App>, city: &v1::AppSettings) {
-        let root = self.program.root.as_ref();
-        if city.runtimes.iter().any(|runtime| runtime.added && Some(&runtime.name) == root) {
+    pub(super) fn select_packages(
+        &mut self,
+        before: Option<&v1::App>,
+        city: &v1::AppSettings,
+        default: &str,
+    ) {
+        let current = before.and_then(|app| app.runtime_version.as_deref());
+        let root = self.program.root.as_deref().or(current).unwrap_or(default);
+        let Some(runtime) = city.runtimes.iter().find(|runtime| runtime.name == root) else { return };
+        if runtime.added {
             return;
         }
+
+        // The servers' own PHP has the extensions that an administrator has installed, so only a failure shows a lack there.
+        let is_city_built = runtime.built_at.is_some() || runtime.nodes.is_empty();
+        let would_fail = self.needs.runs_composer && (is_city_built || before.is_some_and(has_failed));
 
         let is_stated = self.settings.packages.is_some();
         for package in &self.needs.php_packages {
@@ -37,7 +60,7 @@ impl Plan {
             }
 
             let is_present = before.is_some_and(|app| app.packages.contains(package));
-            if !is_stated && (self.program.needs_build || is_present) {
+            if !is_stated && (would_fail || is_present) {
                 self.settings.packages.get_or_insert_default().push(package.clone());
                 let reason = texts::requires_extension_so_runtime_gets(&package);
                 self.changes.push(Finding::new(Topic::Dependencies, "composer.json", reason).to_string());

@@ -36,8 +36,8 @@ impl Plan {
             .find(|runtime| runtime.default && series(&language, &runtime.name).is_some());
         check_runtime(&self.program, city)?;
         let Some(default) = default else { return Ok(()) };
-        self.select_old_php(before);
-        self.select_packages(before, city);
+        self.select_old_php(before, city);
+        self.select_packages(before, city, &default.name);
 
         let Some(required) = self.requirement.clone() else { return Ok(()) };
 

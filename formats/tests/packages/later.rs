@@ -27,9 +27,14 @@ pub fn pushed(plan: Plan, before: Option<&v1::App>) -> v1::App {
     serde_json::from_value(app).expect("it is an application")
 }
 
-fn city() -> v1::AppSettings {
-    let runtime =
-        |name: &str| v1::AppRuntime { name: name.into(), default: name == "php8.2", ..Default::default() };
+/// A city that has built these runtimes. Its servers have PHP 8.2.
+fn city(built: &[&str]) -> v1::AppSettings {
+    let runtime = |name: &str| {
+        let default = name == "php8.2";
+        let built_at = built.contains(&name).then(|| scp_model::Timestamp(0).into());
+        let nodes = if default || built_at.is_some() { vec!["n1".to_owned()] } else { Vec::new() };
+        v1::AppRuntime { name: name.into(), default, built_at, nodes, ..Default::default() }
+    };
     let city = json!({
         "domain": "apps.internal", "http_port": 80, "https_port": 443, "router_addresses": [], "registries": {},
         "runtimes": [runtime("php7.4"), runtime("php8.2")],
@@ -47,7 +52,7 @@ fn described(plan: &Plan) -> String {
 }
 
 /// Runs the scripts separated by ` => `, pushing `p` after each. The files `flags`, `reset` and `named.toml` hold its flags.
-/// The file `persistent` makes the application persistent.
+/// The file `persistent` makes the application persistent, and `failed` makes the push fail. With `fresh`, the city has built no runtime.
 fn last_push(scripts: &str) -> String {
     let (scratch, mut app, mut shown) = (Scratch::new(""), None, String::new());
     for script in scripts.split(" => ") {
@@ -66,10 +71,16 @@ fn last_push(scripts: &str) -> String {
 
         match prepare(&request).and_then(|prepared| Plan::new(&prepared, app.as_ref())) {
             Ok(mut plan) => {
-                plan.select_version(app.as_ref(), &city()).expect("the city has the version");
+                let built: &[&str] = if scratch.path("fresh").exists() { &[] } else { &["php7.4", "php8.2"] };
+                plan.select_version(app.as_ref(), &city(built)).expect("the city has the version");
                 shown = described(&plan);
                 let persistent_share = scratch.path("persistent").exists().then(|| "files".into());
-                app = Some(v1::App { persistent_share, ..pushed(plan, app.as_ref()) });
+                let phase = if scratch.path("failed").exists() {
+                    v1::AppPhase::Failed
+                } else {
+                    v1::AppPhase::Running
+                };
+                app = Some(v1::App { persistent_share, phase, ..pushed(plan, app.as_ref()) });
             }
             Err(error) => return format!("error: {error}"),
         }
@@ -155,6 +166,15 @@ fn a_push_selects_old_php_only_on_certain_evidence_and_keeps_it() {
         ("old index.php => site p", "root Some(php7.4)"),
         ("old index.php => put flags 'runtime = \"php\"'", "root Some(php7.4)"),
         ("site p => old index.php", "root None"),
+        ("site p; old rare.php", "root None"),
+        ("site p; old a.php; old b.php", "root Some(php7.4)"),
+        (
+            "old index.php; put p/vendor/composer/platform_check.php '<?php PHP_VERSION_ID >= 80100;'",
+            "root None",
+        ),
+        ("old index.php; put fresh x", "root None"),
+        ("old index.php; put fresh x => :", "root None"),
+        ("old index.php; put fresh x; put failed x => :", "root Some(php7.4)"),
     ];
     let in_each_script = |scripts: &str| scripts.replace(" => ", &format!(" => {FUNCTIONS}; "));
     check(&rows, |scripts| last_push(&format!("{FUNCTIONS}; {}", in_each_script(scripts))));
@@ -168,6 +188,14 @@ fn a_push_adds_the_extensions_without_which_composer_fails() {
         (":", "packages = [php-gmp] & gets the package php-gmp"),
         (": => put p/vendor/autoload.php x", "packages = [php-gmp]"),
         ("put p/vendor/autoload.php x", "!php-gmp"),
+        ("put p/vendor/autoload.php x; put flags 'build = \"make\"'", "!php-gmp"),
+        (
+            r#"put p/composer.json '{"require": {"a/b": "1", "ext-gmp": "*"}, "config": {"platform": {"ext-gmp": "1"}}}'"#,
+            "!php-gmp",
+        ),
+        ("put fresh x", "!php-gmp"),
+        ("put fresh x => :", "!php-gmp"),
+        ("put fresh x; put failed x => :", "packages = [php-gmp]"),
         ("put flags 'packages = [\"jq\"]' => :", "packages = [jq] & !php-gmp"),
     ];
     check(&rows, |scripts| last_push(&format!("{package}; {scripts}")));

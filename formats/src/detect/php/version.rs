@@ -231,12 +231,17 @@ impl Evidence {
         };
 
         // PHP 7.4 gets no security updates, so a few pages that may be unused are not enough to select it.
-        let is_widespread = files_with(&own, 8) * FILES_FOR_EACH_LEFTOVER > self.files;
+        let old_files = files_with(&own, 8);
+        let is_widespread = old_files > 1 && old_files * FILES_FOR_EACH_LEFTOVER > self.files;
         let first_page = path::join(root, "index.php");
         let proof = own
             .into_iter()
             .find(|construct| construct.removed_in == 8 && (is_widespread || construct.file == first_page));
-        let proof_of_7 = if need == Need::Php74 && self.files_for_8 == 0 { proof.cloned() } else { None };
+
+        // Composer's check ends every request on a version that the installed libraries do not accept.
+        let knows_8 =
+            self.files_for_8 > 0 || KNOWS_8.is_match(&index.text("vendor/composer/platform_check.php"));
+        let proof_of_7 = if need == Need::Php74 && !knows_8 { proof.cloned() } else { None };
 
         Versions { need, constraint: constraint.map(str::to_owned), constructs: self.constructs, proof_of_7 }
     }

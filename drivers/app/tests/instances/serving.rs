@@ -92,6 +92,13 @@ async fn names_of_private_files_are_usable_in_an_applications_urls() {
         RewriteEngine On\nRewriteRule ^alias$ Procfile [END]\nRewriteRule ^dav/ index.php [L]\n";
     let mut files = vec![("index.php", "document"), (".htaccess", rules)];
     files.extend(names.map(|name| (name, "secret")));
+    files.extend([
+        ("index/.htaccess", "DirectoryIndex /Procfile"),
+        ("error/.htaccess", "ErrorDocument 404 /Procfile"),
+        ("fallback/.htaccess", "FallbackResource /Procfile"),
+        ("views/.htaccess", "Options +MultiViews\nAddType text/plain .yml"),
+        ("views/manifest.yml", "secret"),
+    ]);
 
     let mut app = node.app(Runtime::Php, &files);
     app.order.program.serving = Some(Serving { allowed: [".".into()].into(), ..Serving::default() });
@@ -107,6 +114,10 @@ async fn names_of_private_files_are_usable_in_an_applications_urls() {
     }
     for path in ["/alias", "/%2eenv", "/Proc%66ile", "//Procfile", "/.git/", "/.htaccess"] {
         assert_eq!(app.status(path).await, "403", "{path}");
+    }
+    for path in ["/index/", "/error/missing", "/fallback/missing", "/views/manifest"] {
+        let answer = app.get(path).await;
+        assert!(!answer.contains("secret"), "{path}: {answer}");
     }
 }
 

@@ -64,6 +64,15 @@ pub async fn vm_obstacle(host: &dyn Host, client: &Client, id: &str) -> Result<O
 
 /// Waits until an application, a share or an exported volume answers. Warns if its visitors are not served all the same.
 pub async fn works<T: ResourceKind>(host: &dyn Host, client: &Client, resource: &Resource<T>) -> Result<()> {
+    settled_verdict(host, client, resource).await.map(drop)
+}
+
+/// Does what [`works`] does, and returns the verdict.
+pub(super) async fn settled_verdict<T: ResourceKind>(
+    host: &dyn Host,
+    client: &Client,
+    resource: &Resource<T>,
+) -> Result<ProbeResult> {
     let started = Instant::now();
     let found = super::until(host, &resource.name, "see what does not work: scpctl status", || async {
         let quick_until = Instant::now() + QUICK_RETRY_FOR;
@@ -83,10 +92,10 @@ pub async fn works<T: ResourceKind>(host: &dyn Host, client: &Client, resource: 
     })
     .await?;
 
-    let ProbeResult { state, reason, remedy, .. } = found;
+    let ProbeResult { state, reason, remedy, .. } = found.clone();
     if state < ServiceState::Unchecked {
         let failure = terms::warning_text(&format!("{} is {}", resource.name, state.words()));
         host.say(failure.colon(&reason).then(&remedy).into());
     }
-    Ok(())
+    Ok(found)
 }

@@ -158,7 +158,12 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
         match verdict {
             Verdict::Reached => {
                 warn_if_degraded(&app, host);
-                wait::works(host, &client, &app).await?;
+                // The phase follows the instances, which stay healthy on a full share.
+                let found = super::probe::settled_verdict(host, &client, &app).await?;
+                if found.state == v1::ServiceState::Down && app.spec.phase == AppPhase::Running {
+                    app.spec.phase = AppPhase::Degraded;
+                    app.spec.message = Some(found.reason);
+                }
                 if app.spec.next_release == release {
                     app.spec.next_release = None;
                 }

@@ -532,6 +532,12 @@ pub async fn report(pushed: &Application, app: &App) -> Result<()> {
     }
     app.out.talk(match (spec.next_release, spec.release) {
         (Some(next), _) => format!("Release {next} is being rolled out. See how far: scpctl app show {name}"),
+        (None, live) if spec.phase == v1::AppPhase::Degraded => {
+            format!(
+                "Release {} of {name} is live, but does not work fully. See why: scpctl status",
+                live.unwrap_or_default()
+            )
+        }
         (None, live) => format!("Release {} of {name} is live.", live.unwrap_or_default()),
     });
 

@@ -360,7 +360,7 @@ pub(crate) async fn restore_point(
             moment::shown(point.at)
         ));
         let id = restore_as_volume(schedule, backup, new, app).await?;
-        return places::make_share(&id, app).await;
+        return places::make_share(&id, point, app).await;
     }
 
     let all_disks = point.kind == "vm";

@@ -180,6 +180,7 @@ async fn copy_snapshot(point: &SavedPoint, new: &str, args: &Restore, app: &App)
         project: Some(point.project.id.clone()),
         image: point.source.clone(),
         share: point.kind == "share",
+        grows: original_grows(point, app).await?,
         ..VolumeCreate::default()
     };
 
@@ -191,11 +192,23 @@ async fn copy_snapshot(point: &SavedPoint, new: &str, args: &Restore, app: &App)
     app.out.data(&wait::volume(app, client, &created.id).await?, resource::show)
 }
 
-/// Turns a restored volume into a share.
-pub(crate) async fn make_share(id: &str, app: &App) -> Result<()> {
+/// Whether the point is of a share that still exists and grows. Snapshots and schedules do not record that.
+async fn original_grows(point: &SavedPoint, app: &App) -> Result<bool> {
+    if point.kind != "share" || point.deleted {
+        return Ok(false);
+    }
+
+    let original = app.client().await?.get_resource::<Volume>(&point.object.id, None).await;
+    let original = scp_workflow::problem::found(original)?;
+    Ok(original.and_then(|volume| volume.spec.share).is_some_and(|share| share.grows))
+}
+
+/// Turns the volume that was restored from `point` into a share.
+pub(crate) async fn make_share(id: &str, point: &SavedPoint, app: &App) -> Result<()> {
     let client = app.client().await?;
     wait::volume(app, client, id).await?;
-    let change = VolumeChange { share: true, ..VolumeChange::default() };
+    let grows = original_grows(point, app).await?.then_some(true);
+    let change = VolumeChange { share: true, grows, ..VolumeChange::default() };
     app.out.data(&client.change_resource::<Volume>(id, None, &change).await?, resource::show)
 }
 

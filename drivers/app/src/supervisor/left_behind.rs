@@ -28,7 +28,7 @@ use crate::{
         volumes::{self, ANONYMOUS_DIR},
     },
     job::merge::Operation,
-    tree::{Tree, remove_any},
+    tree::Tree,
 };
 
 const RECORD: &str = "mounts.json";
@@ -123,7 +123,6 @@ async fn find_file(
 
     // In a folder of the package, only the services' own changes are data.
     let listed = persistent::run(instance, files, Operation::ListChanges).await?;
-    remove_any(&instance.paths.disk().join(persistent::SCRATCH))?;
 
     let mut written = Vec::new();
     for change in serde_json::from_str::<Vec<FileChange>>(&listed)? {

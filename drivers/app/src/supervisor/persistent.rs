@@ -40,8 +40,6 @@ const SERVER_POLL: Duration = Duration::from_millis(20);
 /// Without requests, the application's own writes are synced after this many seconds.
 const IDLE_SYNC_S: u64 = 5;
 const NOTES_MAX: usize = 200;
-/// The directory of the instance's disk in which [`run`] works.
-pub(super) const SCRATCH: &str = "merge";
 
 /// Waits for the share's server on this node, and mounts its file system directly. Returns `None` if the
 /// instance has no share on this node.
@@ -124,7 +122,6 @@ pub(super) async fn merge(instance: &Instance, files: &Filesystem) -> io::Result
 
 pub(super) async fn run(instance: &Instance, files: &Filesystem, operation: Operation) -> io::Result<String> {
     let spec = &instance.spec;
-    let scratch = instance.paths.disk().join(SCRATCH);
     let persistence = spec.order.persistence.as_ref().expect("only a persistent instance merges");
     let share = spec.share_dir(persistence.share)?;
     let package = files.package.clone();
@@ -134,6 +131,10 @@ pub(super) async fn run(instance: &Instance, files: &Filesystem, operation: Oper
         ));
         None
     });
+
+    // An earlier job's directory must not be removed: the application's files are still mounted in it.
+    let mut numbered = (0..u32::MAX).map(|number| instance.paths.disk().join(format!("merge-{number}")));
+    let scratch = numbered.find(|dir| !dir.exists()).expect("there are more numbers than jobs");
     fs::create_dir(&scratch)?;
     Job::Merge(MergeJob { scratch, share, owner: spec.owner(), package, base, operation })
         .run(&spec.config)

@@ -230,6 +230,8 @@ async fn a_release_that_leaves_mounted_data_behind_is_refused() {
         assert_eq!(node.run(&with_other(target, Work::Stage)).await, InstanceRun::Succeeded, "{target}");
     }
 
+    sh(&share, "test -f persistent/app/uploads/c");
+
     // Release 0.4 has recorded no mounts.
     sh(&share, "rm persistent/mounts.json");
     assert!(node.failure(&with_other("/named", Work::Stage)).await.contains("/volumes/data/a"));

@@ -4,6 +4,7 @@
 //! release's package, and stores both packages' texts on the share. The merge itself, and a merge back, find them there.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::{self, Read},
     path::{Path, PathBuf},
@@ -18,8 +19,9 @@ use super::{
 
 /// Texts of packages, each named by its digest.
 const TEXTS: &str = "merge/texts";
-/// Maximum size of a text. The time of a comparison can grow with the square of the number of lines.
 const TEXT_BYTES_MAX: u64 = 512 << 10;
+/// The time of a comparison can grow with the square of the number of lines.
+const LINES_MAX: usize = 10_000;
 
 impl Merge<'_> {
     /// Returns the text with both sides' changes, or `None` if they overlap, or if a version is missing or is no text.
@@ -34,6 +36,10 @@ impl Merge<'_> {
         let Some(own) = read_text(&self.tree.join(super::APP).join(&path.0))? else { return Ok(None) };
         let Some(new) = read_text(&self.package.join(&path.0))? else { return Ok(None) };
         let Ok(merged) = diffy::merge_bytes(&old, &own, &new) else { return Ok(None) };
+        let breaks_json = is_json(&own) && !is_json(&merged);
+        if breaks_json || set_the_same_name(&old, &own, &new) {
+            return Ok(None);
+        }
 
         fs::create_dir_all(self.tree.join(TEXTS))?;
         for text in [old, new] {
@@ -68,6 +74,34 @@ fn read_text(file: &Path) -> io::Result<Option<Vec<u8>>> {
     let mut text = Vec::new();
     File::open(file)?.take(TEXT_BYTES_MAX + 1).read_to_end(&mut text)?;
 
-    let is_text = text.len() as u64 <= TEXT_BYTES_MAX && !text.contains(&0);
+    let is_small = text.len() as u64 <= TEXT_BYTES_MAX && lines(&text).count() <= LINES_MAX;
+    let is_binary = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace();
+    let is_text = is_small && !text.iter().any(is_binary) && !text.starts_with(b"%PDF");
     Ok(is_text.then_some(text))
+}
+
+fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii)
+}
+
+fn is_json(text: &[u8]) -> bool {
+    serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok()
+}
+
+/// Whether both sides give one setting a value in different places, so that the package's could override the application's.
+fn set_the_same_name(old: &[u8], own: &[u8], new: &[u8]) -> bool {
+    !names_set_only_in(own, [old, new]).is_disjoint(&names_set_only_in(new, [old, own]))
+}
+
+/// The names in those lines of `text` that the `others` lack, and that look like `NAME = …`, `NAME: …` or `define(NAME, …`.
+fn names_set_only_in<'a>(text: &'a [u8], others: [&'a [u8]; 2]) -> BTreeSet<&'a [u8]> {
+    let known: BTreeSet<&[u8]> = others.into_iter().flat_map(lines).collect();
+
+    let mut names = BTreeSet::new();
+    for line in lines(text).filter(|line| !known.contains(line)) {
+        if let Some(end) = line.iter().position(|byte| b"=:,".contains(byte)) {
+            names.insert(line[..end].trim_ascii());
+        }
+    }
+    names
 }

@@ -135,9 +135,8 @@ impl Merge<'_> {
         for step in steps.iter_mut().filter(|step| step.is_conflict()) {
             // A known file is a conflict only because of its SQLite journal.
             let is_edited = is_file(&step.found) && !manifest.knows(&step.path, &step.found);
-            let is_taken = chosen.get(&step.path) == Some(&Conflicts::Package);
             if is_edited
-                && !is_taken
+                && !chosen.contains_key(&step.path)
                 && is_file(planner.wanted(&step.path))
                 && let Some(text) = self.merge_lines(&step.path, manifest.base_of(&step.path, &step.found))?
             {

@@ -345,3 +345,26 @@ fn patches_that_were_kept_once_are_no_self_update() {
     site.push("new", "old", "refuse");
     assert_eq!(site.read("*"), "own own 1");
 }
+
+#[test]
+fn only_texts_that_stay_sound_are_merged_by_lines() {
+    let long = "x\\n".repeat(10_000);
+    // The text between the package's first line and the application's last one.
+    for (first, middle, last, is_merged) in [
+        ("a = 2", "x\\r\\ny\\r\\nz\\r\\n", "b = 3", true),
+        ("a = 2", "x\\ny\\nz\\n", "a = 3", false),
+        ("a = 2", "x\\0\\ny\\0\\nz\\0\\n", "b = 3", false),
+        ("a = 2", "x\\1\\ny\\nz\\n", "b = 3", false),
+        ("a = 2", long.as_str(), "b = 3", false),
+        ("[", "[\\n1,\\n2]\\n", " ", false),
+    ] {
+        let old = format!("printf '{middle}' > app.ini");
+        let new = format!("printf '{first}\\n{middle}' > app.ini");
+        let site = Site::of(&old, &new, &format!("echo '{last}' >> app.ini"));
+        assert_eq!(site.push("old", "new", "refuse").refusal.is_none(), is_merged, "{first} {last}");
+    }
+
+    let site = Site::of(&with_installer(1), &with_installer(2), INSTALLED);
+    site.push("old", "new", "keep:rules.txt");
+    assert_eq!(site.read("rules.txt"), "v1 a b c own");
+}

@@ -43,11 +43,19 @@ pub(super) fn is_compiled(path: &Path) -> bool {
     let Some(rest) = CACHES.iter().find_map(|(dir, _)| path.strip_prefix(dir).ok()) else { return false };
     let extension = rest.extension().unwrap_or_default();
 
-    // A page of Next.js is named after its route, which may well be `/upload`.
-    let name = rest.to_string_lossy().to_lowercase();
-    let is_data = !path.starts_with(".next") && DATA.iter().any(|word| name.contains(word));
+    // A page of Next.js is named after its route, which may well be `/upload`. All of its pages have an extension.
+    let is_data = if path.starts_with(".next") {
+        extension.is_empty() && !path.iter().any(|name| name == "cache")
+    } else {
+        has_data_name(rest)
+    };
     let is_hidden = rest.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
     !is_data && !is_hidden && COMPILED.iter().any(|compiled| extension == *compiled)
+}
+
+fn has_data_name(path: &Path) -> bool {
+    let name = path.to_string_lossy().to_lowercase();
+    DATA.iter().any(|word| name.contains(word))
 }
 
 impl Merge<'_> {
@@ -64,18 +72,22 @@ impl Merge<'_> {
 
             let mut files = files_below(&app, Path::new(dir)).context(dir)?;
             files.retain(|path| is_compiled(&path.0) && !manifest.versions.contains_key(path));
+            let mut saved = 0;
             for path in &files {
                 let file = app.join(&path.0);
-                if is_proven {
+                if is_proven && !has_data_name(&path.0) {
                     fs::remove_file(&file)?;
                 } else {
                     move_to(&file, &self.tree.join(HOME).join(self.saved(path)))?;
+                    saved += 1;
                 }
             }
 
             if !files.is_empty() {
-                let fate = if is_proven { "deleted" } else { "moved to conflicts/ in the home directory" };
-                notes.push(format!("{dir}: {} files of the last release's cache are {fate}", files.len()));
+                notes.push(format!(
+                    "{dir}: {} files of the last release's cache are cleared, of which {saved} are saved in conflicts/ in the home directory",
+                    files.len()
+                ));
             }
         }
 

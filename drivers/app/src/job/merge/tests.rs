@@ -298,7 +298,8 @@ fn what_remains_is_decided_file_by_file() {
 
 #[test]
 fn a_cache_goes_with_its_build_and_an_upload_stays() {
-    let written = "mkdir -p var/cache/uploads .next/server/routes dist; echo own | tee var/cache/page.html \
+    let written = "mkdir -p var/cache/uploads .next/server/routes .next/server/uploads dist; echo own | tee var/cache/page.html \
+                   .next/server/3f9a .next/server/uploads/form.html \
                    var/cache/scan.pdf var/cache/uploads/form.html dist/form.html .next/server/routes/a.html .next/server/index.html";
     let build = |id| {
         format!("mkdir -p .next/server; echo {id} > .next/BUILD_ID; echo built > .next/server/index.html")
@@ -307,8 +308,14 @@ fn a_cache_goes_with_its_build_and_an_upload_stays() {
     assert_eq!(site.push("old", "new", "refuse").refusal, None);
 
     let with_own = |dir| site.sh(&format!("cd tree/{dir}; grep -rl own . | LC_ALL=C sort | xargs"));
-    assert_eq!(with_own("app"), "./dist/form.html ./var/cache/scan.pdf ./var/cache/uploads/form.html");
-    assert_eq!(with_own("home/conflicts/new"), "./.next/server/index.html ./var/cache/page.html");
+    assert_eq!(
+        with_own("app"),
+        "./.next/server/3f9a ./dist/form.html ./var/cache/scan.pdf ./var/cache/uploads/form.html"
+    );
+    assert_eq!(
+        with_own("home/conflicts/new"),
+        "./.next/server/index.html ./.next/server/uploads/form.html ./var/cache/page.html"
+    );
     assert_eq!(site.read(".next/server/index.html"), "built");
 }
 

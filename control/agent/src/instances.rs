@@ -132,7 +132,8 @@ fn merge_base(app: AppRecord<'_>, instance: &Instance) -> Option<ImageId> {
         |template: &Template| template.program.runtime != Runtime::Oci && !template.program.is_composed();
 
     let is_merged = instance.job == Job::Stage && has_package(&live.template) && has_package(&next.template);
-    if is_merged { live.code } else { None }
+    let is_present = live.template.persistence.is_some() && live.code == next.code;
+    if is_merged && !is_present { live.code } else { None }
 }
 
 /// Truncates the message in `run` to the length that the state stores.

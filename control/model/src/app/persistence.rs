@@ -138,9 +138,6 @@ impl MergeChoices {
     }
 }
 
-/// An application that has replaced fewer [program files](is_program_file) is not suspected of a self-update.
-pub const SELF_UPDATE_FILES_MIN: usize = 2;
-
 /// Whether a file of a package belongs to its version, as opposed to the settings, data and caches of an installation.
 /// Only the path is known, so a doubtful file counts as the installation's, and stays.
 pub fn is_program_file(path: &Path) -> bool {
@@ -204,13 +201,6 @@ pub struct FileChange {
     pub change: ChangeKind,
     pub files: u64,
     pub size_bytes: u64,
-}
-
-impl FileChange {
-    /// Whether the application has replaced a [program file](is_program_file) of its package.
-    pub fn is_replacement(&self) -> bool {
-        self.change == ChangeKind::Modified && is_program_file(Path::new(&self.path))
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,19 +4,15 @@ use std::{
     fs::File,
     io::{self, Seek},
     path::{Path, PathBuf},
-    time::Duration,
 };
 
-use scp_client::v1::{AppChange, AppPhase};
+use scp_client::v1::AppChange;
 use scp_formats::push::persistent_share_mib;
-use scp_model::app::{
-    Runtime,
-    persistence::{CHANGES_FILE, DIRECTORY, FileChange, SELF_UPDATE_FILES_MIN},
-};
+use scp_model::app::persistence::{CHANGES_FILE, DIRECTORY, FileChange};
 use scp_workflow::push::ShareSize;
 
 use super::{
-    super::{show, verdict},
+    super::show,
     Application,
     change::{self, Named},
     find,
@@ -27,12 +23,9 @@ use crate::{
     app::App,
     error::{CliError, Result},
     files,
-    output::{Format, bytes, count, quoted, table},
+    output::{bytes, count, quoted, table},
     quantity, terminal,
 };
-
-/// How long a command waits for a count of replaced files that nobody has asked for.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -131,51 +124,6 @@ pub async fn changes(application: &Application, app: &App) -> Result<Vec<FileCha
     Pipe::open(app, app.client().await?, &application.id, &script).await?.receive(&mut json).await?;
     serde_json::from_slice(&json)
         .map_err(|error| CliError::failed(format!("the list of changes is damaged: {error}")))
-}
-
-/// Counts the program files of its package that a running application has replaced. Returns `None` if it has no such
-/// package, or if its files cannot be read now or by this user.
-async fn count_replaced(application: &Application, app: &App) -> Option<usize> {
-    let spec = &application.spec;
-    let has_package = spec.persistent_share.is_some() && spec.runtime != Runtime::Oci.word();
-    let is_settled = spec.phase == AppPhase::Running && spec.next_release.is_none() && !application.quiet;
-    if !has_package || !is_settled {
-        return None;
-    }
-
-    let changes = tokio::time::timeout(COUNT_TIMEOUT, changes(application, app)).await.ok()?.ok()?;
-    Some(changes.iter().filter(|change| change.is_replacement()).count())
-}
-
-/// `scpctl app show`, which adds the number of replaced files to the details.
-pub async fn show_with_replaced(name: &str, app: &App) -> Result<()> {
-    let client = app.client().await?.clone().with_verdicts();
-    let application: Application = client.get_resource(name, app.within(name).as_deref()).await?;
-    let is_table = matches!(app.out.format, Format::Table);
-    let replaced = if is_table { count_replaced(&application, app).await } else { None };
-
-    app.out.data(&application, |application| {
-        let mut text = show(application) + &verdict::lines(application.verdict.as_deref());
-        if let Some(replaced @ 1..) = replaced {
-            let files = count(replaced, "file");
-            text +=
-                &format!("It has replaced {files} of its package: scpctl app diff {}\n", application.name);
-        }
-        text
-    })
-}
-
-/// Fails if the application has updated itself, and so does not run the package that was pushed.
-pub async fn check_runs_its_package(application: &Application, app: &App) -> Result<()> {
-    let Some(replaced @ SELF_UPDATE_FILES_MIN..) = count_replaced(application, app).await else {
-        return Ok(());
-    };
-
-    let name = &application.name;
-    Err(CliError::failed(format!("{name} does not run this package: it has replaced {replaced} of its files"))
-        .remedy(format!(
-            "add --conflicts package to restore them, or --conflicts keep to leave them. To list them: scpctl app diff {name}"
-        )))
 }
 
 /// Fails if mounting a share at `path` would hide files that a persistent application has written there.

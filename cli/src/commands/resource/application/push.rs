@@ -357,13 +357,6 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         AppPush { databases, shares, share_size_mib, share_grows, take_over, ..AppPush::new(owner, change) };
     let pushed = submit(push, package.path(), app).await?;
     let pushed = if args.no_wait { pushed } else { rollout::follow(pushed, app).await? };
-
-    // The same package is not merged again, so nothing has looked at the files.
-    let is_same = before
-        .is_some_and(|before| before.release == pushed.spec.release || before.package == pushed.spec.package);
-    if is_same && args.merge.conflicts.is_none() {
-        super::persistent::check_runs_its_package(&pushed, app).await?;
-    }
     report(&pushed, app).await
 }
 

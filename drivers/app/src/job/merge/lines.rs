@@ -49,6 +49,20 @@ impl Merge<'_> {
         Ok(Some(merged))
     }
 
+    /// Whether the application's file still has at least half of the lines of the package's.
+    pub(super) fn is_patched(&self, path: &StoredPath) -> io::Result<bool> {
+        let in_package = self.package.join(&path.0);
+        if !fs::symlink_metadata(&in_package)?.is_file() {
+            return Ok(false);
+        }
+        let Some(original) = read_text(&in_package)? else { return Ok(false) };
+        let Some(own) = read_text(&self.tree.join(super::APP).join(&path.0))? else { return Ok(false) };
+
+        let own: BTreeSet<&[u8]> = lines(&own).collect();
+        let original: BTreeSet<&[u8]> = lines(&original).filter(|line| !line.is_empty()).collect();
+        Ok(2 * original.intersection(&own).count() >= original.len())
+    }
+
     /// Deletes the texts that belong to neither package of the merge that `manifest` has started.
     pub(super) fn prune_texts(&self, manifest: &Manifest) -> io::Result<()> {
         let dir = self.tree.join(TEXTS);

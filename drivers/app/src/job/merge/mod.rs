@@ -188,9 +188,24 @@ impl Merge<'_> {
             .is_ok_and(|merged| merged.as_ref() == Some(&self.release.code))
     }
 
+    /// Refuses a push of the merged package if the application has updated itself since.
+    fn check_merged(&self) -> io::Result<Report> {
+        // Without a base, only the runtime is new. Its security updates must not be refused.
+        if self.base.is_none() {
+            return Ok(Report::default());
+        }
+
+        let manifest = Manifest::read(&self.tree.join(MANIFEST))?;
+        let mut files = Files::new();
+        for (path, versions) in &manifest.versions {
+            files.extend(versions.last().map(|version| (path.clone(), version.clone())));
+        }
+        Ok(self.resolve(&manifest, &files, Phase::Stage)?.err().unwrap_or_default())
+    }
+
     fn stage(&self) -> io::Result<Report> {
         if self.is_merged() {
-            return Ok(Report::default());
+            return self.check_merged();
         }
 
         let _lock = self.lock()?;

@@ -2,11 +2,10 @@
 //!
 //! # Self-updates
 //! The files that an application has changed usually stay. After its own updater has run, that would mix two versions. Nothing
-//! marks such an update, so it is inferred from the replaced [program files](is_program_file). It takes two of them, and one
-//! of these signs:
-//! - Two are source code that was not merged by lines.
-//! - One conflicts with the package, while another would stay unnoticed.
-//! - The package has no changes, so the push can only be meant to restore it.
+//! marks such an update, so it is inferred from the replaced [program files](is_program_file). Each of these is a sign:
+//! - More source files are replaced than somebody would patch by hand.
+//! - One file conflicts with the package, while another would stay unnoticed.
+//! - The package has no changes, and two files have lost most of its lines.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use scp_model::app::persistence::{Conflicts, SELF_UPDATE_FILES_MIN, is_program_file};
+use scp_model::app::persistence::{Conflicts, is_program_file};
 
 use super::{
     APP, Merge, Phase, Report,
@@ -25,6 +24,8 @@ use super::{
 
 /// Maximum number of files named in an instance's last message, which has little space. The log lists the rest.
 const FILES_NAMED_MAX: usize = 5;
+/// Up to this many edited files are taken for patches.
+const PATCHES_MAX: usize = 5;
 const SOURCE_CODE: [&str; 13] =
     ["cjs", "class", "inc", "jar", "js", "jsp", "mjs", "php", "phtml", "pl", "py", "rb", "ts"];
 /// A deleted path whose name starts with one of these is not even restored with the whole package.
@@ -69,8 +70,8 @@ impl Merge<'_> {
 
         let is_same_package = !manifest.differs_from(package);
         let is_self_updated = match policy {
-            Conflicts::Refuse if is_same_package => replaced.len() >= SELF_UPDATE_FILES_MIN,
-            Conflicts::Package if is_same_package => !replaced.is_empty(),
+            Conflicts::Refuse if is_same_package => self.count_unpatched(&replaced)? > 1,
+            Conflicts::Package if is_same_package => self.count_unpatched(&replaced)? > 0,
             Conflicts::Keep if is_same_package => false,
             Conflicts::Refuse | Conflicts::Package | Conflicts::Keep => would_mix(&replaced, &resolved.steps),
         };
@@ -93,6 +94,19 @@ impl Merge<'_> {
             return Ok(Err(refusal(&open)));
         }
         Ok(Ok(Resolved { kept, ..resolved }))
+    }
+
+    /// Counts the `replaced` files that do not look patched by hand.
+    fn count_unpatched(&self, replaced: &Files) -> io::Result<usize> {
+        if replaced.len() > PATCHES_MAX {
+            return Ok(replaced.len());
+        }
+
+        let mut count = 0;
+        for path in replaced.keys() {
+            count += usize::from(!self.is_patched(path)?);
+        }
+        Ok(count)
     }
 
     fn is_undo(&self, manifest: &Manifest) -> bool {
@@ -189,7 +203,7 @@ fn would_mix(replaced: &Files, steps: &[Step]) -> bool {
     let sources = replaced.keys().filter(|path| is_source(path) && !is_combined(path)).count();
     let has_conflict = replaced.keys().any(|path| planned.get(path).is_some_and(|step| step.is_conflict()));
     let has_unnoticed = replaced.keys().any(|path| !planned.contains_key(path));
-    sources >= SELF_UPDATE_FILES_MIN || (has_conflict && has_unnoticed)
+    sources > PATCHES_MAX || (has_conflict && has_unnoticed)
 }
 
 fn is_installer(path: &Path) -> bool {

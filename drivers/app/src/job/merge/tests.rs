@@ -46,7 +46,8 @@ impl Site {
     /// Stages the package `name` beside `live`, and merges it unless that is refused, as a rollout does.
     fn push(&self, live: &str, name: &str, list: &str) -> Report {
         let (conflicts, choices) = MergeChoices::parse(list).unwrap();
-        let code = if live == name { format!("{name}-1") } else { name.into() };
+        let is_reinstall = live == name && (conflicts == Conflicts::Package || !choices.files.is_empty());
+        let code = if is_reinstall { format!("{name}-1") } else { name.into() };
         let release = Release { code, conflicts, choices, label: name.into() };
         let [tree, package, base] = ["tree", name, live].map(|dir| self.0.path().join(dir));
 
@@ -130,8 +131,8 @@ fn conflicts_are_refused_with_their_names_and_nothing_changes() {
     let site = Site::new(NEW, CONFLICTING);
     let before = site.files("tree/app");
 
-    assert_eq!(site.with("new", Conflicts::Refuse, |it| it.stage()).replaced, ["gone/b.php", "index.php"]);
     let refusal = site.merge("new", Conflicts::Refuse).refusal.unwrap();
+    assert_eq!(site.with("new", Conflicts::Refuse, |it| it.stage()).refusal.as_ref(), Some(&refusal));
     assert!(refusal.ends_with("gone/b.php, index.php, lib/new.php, was-dir"), "{refusal}");
     assert_eq!(site.files("tree/app"), before);
 }
@@ -342,15 +343,30 @@ fn after_a_self_update_a_push_installs_its_whole_version_or_is_refused() {
 }
 
 #[test]
-fn patches_that_were_kept_once_are_no_self_update() {
+fn a_few_patches_block_no_push_and_stay() {
     let old = "echo 1 | tee a.php b.php index.php";
-    let site = Site::of(old, &format!("{old}; echo 2 > index.php"), "echo own | tee a.php b.php");
-    assert_eq!(site.push("old", "new", "refuse").replaced, ["a.php", "b.php"]);
+    for name in ["old", "new"] {
+        for list in ["refuse", "package", "keep"] {
+            let site = Site::of(old, &format!("{old}; echo 2 > index.php"), "echo own | tee -a a.php b.php");
+            let report = site.push("old", name, list);
+            assert_eq!((report.refusal, report.replaced.len()), (None, 0), "{name} {list}");
+            assert_eq!(site.read("a.php b.php"), "1 own 1 own", "{name} {list}");
+        }
+    }
+}
 
-    site.push("old", "new", "keep:a.php,keep:b.php");
-    assert_eq!(site.read("*"), "own own 2");
+#[test]
+fn many_patches_that_were_kept_once_are_no_self_update() {
+    let old = "mkdir lib; for name in a b c d e f; do echo 1 > lib/$name.php; done; echo 1 > index.php";
+    let site = Site::of(old, &format!("{old}; echo 2 > index.php"), "echo own | tee -a lib/*");
+    for name in ["old", "new"] {
+        assert_eq!(site.push("old", name, "refuse").replaced.len(), 6, "{name}");
+    }
+
+    site.push("old", "new", "keep:lib");
+    assert_eq!(site.read("lib/a.php index.php"), "1 own 2");
     site.push("new", "old", "refuse");
-    assert_eq!(site.read("*"), "own own 1");
+    assert_eq!(site.read("lib/a.php index.php"), "1 own 1");
 }
 
 #[test]

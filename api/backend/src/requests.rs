@@ -249,6 +249,8 @@ requests! {
         [247] GetBackupProgress { target: Name } -> Vec<BackupProgress>;
         /// The services of an instance on the node.
         [250] GetAppServices { key: InstanceKey } -> Vec<ServiceFact>;
+        /// How many files of its package the application of an instance on the node has replaced.
+        [251] GetReplacedFiles { key: InstanceKey } -> u64;
     }
 }
 

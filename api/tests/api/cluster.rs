@@ -386,6 +386,7 @@ impl Nodes for TestCluster {
                 it.reply(&self.probes.lock().expect("no panic")(&target).map(|it| it == Outcome::Passed))
             }
             NodeRequest::GetAppServices(it) => it.reply(&Vec::new()),
+            NodeRequest::GetReplacedFiles(it) => it.reply(&0),
             NodeRequest::GetAppLog(it) => it.reply(&Vec::new()),
             // A fake certificate chain is just the host name that it is valid for.
             NodeRequest::InspectCertificate(it) => {

@@ -318,6 +318,11 @@ impl Instances {
         read_json(&paths.service_facts()).ok().flatten().unwrap_or_default()
     }
 
+    /// The number of its package's program files that the application had replaced at the last count.
+    pub fn replaced_files(&self, key: InstanceKey) -> u64 {
+        read_json(&self.config.instance(key).replaced_files()).ok().flatten().unwrap_or_default()
+    }
+
     /// Searches a running instance for the database logins that it states.
     pub async fn find_logins(&self, key: InstanceKey, search: LoginSearch) -> io::Result<LoginScan> {
         let job = Job::FindLogins(self.config.instance(key).spec(), search);

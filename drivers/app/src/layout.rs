@@ -309,6 +309,11 @@ impl Paths {
         self.run.join("querying")
     }
 
+    /// Holds the number of its package's files that the application has replaced.
+    pub(crate) fn replaced_files(&self) -> PathBuf {
+        self.run.join("replaced-files")
+    }
+
     pub(crate) fn heartbeat(&self) -> PathBuf {
         self.run.join("heartbeat")
     }

@@ -398,6 +398,9 @@ impl Parts {
             }
             NodeRequest::CheckRestore(request) => request.reply(&self.restore_obstacle(&request).await),
             NodeRequest::GetAppServices(request) => request.reply(&self.app_services(request.key)),
+            NodeRequest::GetReplacedFiles(request) => {
+                request.reply(&engines.apps.as_ref().map_or(0, |apps| apps.replaced_files(request.key)))
+            }
             NodeRequest::GetAppLog(request) => request.reply(&self.app_log(&request).await),
             NodeRequest::GetMailQueue(request) => request.reply(&self.mail_queue().await?),
             NodeRequest::TestOutbound(request) => request.reply(&crate::outbound::test(&request).await),

@@ -105,6 +105,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         mounts: mounts.collect(),
         persistent_share: persistence
             .map(|persistence| reference(state, Kind::Volume, persistence.share).name),
+        replaced_files: None,
         inherited_directories: persistence
             .iter()
             .flat_map(|persistence| persistence.inherited.clone())

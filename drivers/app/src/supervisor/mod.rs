@@ -24,6 +24,7 @@ mod persistent;
 mod proxy;
 mod quiet;
 pub(crate) mod relay;
+mod replaced;
 mod sandbox;
 mod service;
 mod side_ports;
@@ -262,6 +263,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
 
     let (files, syncer) = prepare_files(instance).await?;
     persistent::merge(instance, &files).await?;
+    replaced::watch(instance, &files);
 
     let mut shares = persistent::mount(instance, &files).await?;
     let tls = spec.order.program.has_inner_tls.then(Identity::new).transpose()?;

@@ -110,6 +110,10 @@ impl Applications {
         self.instances.services(key)
     }
 
+    pub(crate) fn replaced_files(&self, key: InstanceKey) -> u64 {
+        self.instances.replaced_files(key)
+    }
+
     async fn store_build(&self, key: InstanceKey) -> io::Result<Fact> {
         let file = tokio::fs::File::open(self.instances.build_result(key)).await?;
         let state = scp_host::lock(&self.published).as_ref().map(|published| published.state());

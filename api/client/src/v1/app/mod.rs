@@ -95,6 +95,9 @@ pub struct App {
     /// mounts outlast an instance.
     #[serde(default)]
     pub persistent_share: Option<String>,
+    /// How many program files of its package a persistent application has replaced, if any. Lists omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_files: Option<u64>,
     /// Directories of a persistent application that are mounted from the top of its share, if the share has them.
     #[serde(default)]
     pub inherited_directories: Vec<String>,

@@ -55,11 +55,13 @@ impl Served for App {
     }
 
     async fn complete(call: &Call, resource: &Resource, view: &mut Self::View) {
-        if !view.services.is_empty()
-            && let Some(app) = call.state.app(resource.id)
-        {
+        let Some(app) = call.state.app(resource.id) else { return };
+        if !view.services.is_empty() {
             view.services = view::app_services(app, &services::facts(call, app).await);
         }
+
+        let replaced = services::replaced_files(call, app).await;
+        view.replaced_files = (replaced > 0).then_some(replaced);
     }
 
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {

@@ -5,7 +5,7 @@ use scp_model::app::service::ARGUMENT_PREFIX;
 use scp_workflow::wait::rollout::{healthy, instance};
 
 use super::super::{Shown, name, names, yes_no};
-use crate::output::{mib, table};
+use crate::output::{count, mib, table};
 
 fn describe_database(database: &v1::AppDatabase) -> String {
     let login = if database.any_login { ", any login" } else { "" };
@@ -50,6 +50,10 @@ pub fn releases(releases: &[v1::AppRelease]) -> String {
         ]
     };
     table(["RELEASE", "PHASE", "CREATED", "PACKAGE", "CHANGES", "MESSAGE"], releases.iter().map(row))
+}
+
+fn describe_replaced(files: u64) -> String {
+    format!("{} of its package", count(files as usize, "file"))
 }
 
 fn lines(lines: impl Iterator<Item = String>) -> String {
@@ -117,6 +121,7 @@ impl Shown for v1::App {
             ("accepted users", self.logins.users.join(", ")),
             ("accepted names", self.logins.names.join(", ")),
             ("files", files),
+            ("replaced", self.replaced_files.map(describe_replaced).unwrap_or_default()),
             ("shared", lines(self.mounts.iter().map(mount))),
             ("env", variables(&self.env)),
             ("time zone", self.time_zone.clone().unwrap_or_default()),

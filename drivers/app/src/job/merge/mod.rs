@@ -57,7 +57,7 @@ pub(crate) const SESSIONS: &str = ".sessions";
 const MANIFEST: &str = "merge/manifest.json";
 /// File with a copy of the package digest in the manifest, so that a restart need not read the manifest's
 /// file list. It is absent during a merge.
-const MERGED: &str = "merge/merged.json";
+pub(crate) const MERGED: &str = "merge/merged.json";
 /// Files that are being copied, named by their position in the package's list.
 const STAGING: &str = "merge/staging";
 /// Holds the staged files once all of them are durable, in a directory named after the package.

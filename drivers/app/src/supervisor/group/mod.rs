@@ -92,6 +92,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<(Group<'_>, Arc<Syncer>
     // A release with the same images and files has not been staged.
     super::left_behind::check(instance, &files).await?;
     persistent::merge(instance, &files).await?;
+    super::replaced::watch(instance, &files);
 
     let bundle = files.package.with_file_name("");
     let mut images = BTreeMap::new();

@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use scp_api_core::{call::Call, invalid::Invalid};
-use scp_backend::requests::GetAppServices;
+use scp_backend::requests::{GetAppServices, GetReplacedFiles};
 use scp_model::{
-    Name,
+    Level, Name,
     app::{
         InstanceKey, Template,
         service::{Service, ServiceFact, WEB},
@@ -56,5 +56,18 @@ pub(super) async fn facts(call: &Call, app: AppRecord<'_>) -> Vec<ServiceFact> {
         return Vec::new();
     }
     let request = GetAppServices { key: InstanceKey { app: app.resource.id, epoch } };
+    call.cluster().call(instance.node, request, FACTS_TIMEOUT).await.unwrap_or_default()
+}
+
+/// Fetches the number of replaced files of the package. It is 0 during a rollout, and if the instance's node does not respond.
+pub(super) async fn replaced_files(call: &Call, app: AppRecord<'_>) -> u64 {
+    let Some((epoch, instance)) = view::instance_of_services(app) else { return 0 };
+    let is_up = call.state.nodes.get(&instance.node).is_some_and(|node| node.is_up());
+    let is_counted = app.spec.template.persistence.is_some() && call.state.level >= Level::FIFTH;
+    if !is_up || !is_counted || app.status.next.is_some() {
+        return 0;
+    }
+
+    let request = GetReplacedFiles { key: InstanceKey { app: app.resource.id, epoch } };
     call.cluster().call(instance.node, request, FACTS_TIMEOUT).await.unwrap_or_default()
 }

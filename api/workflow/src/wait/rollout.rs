@@ -327,7 +327,9 @@ impl<'a> Progress<'a> {
             let is_shown = |line: &&v1::AppLogLine| match line.source.as_str() {
                 "stage" => line.text.contains("warning: "),
                 "build" | "release" => true,
-                _ => line.text.starts_with("[scp] warning: GET "),
+                _ => ["[scp] warning: GET ", "[scp] warning: the container "]
+                    .iter()
+                    .any(|start| line.text.starts_with(start)),
             };
             for line in lines.iter().filter(is_shown) {
                 self.host.say(format!("  {}", logs::brief(line)));

@@ -251,6 +251,8 @@ requests! {
         [250] GetAppServices { key: InstanceKey } -> Vec<ServiceFact>;
         /// How many files of its package the application of an instance on the node has replaced.
         [251] GetReplacedFiles { key: InstanceKey } -> u64;
+        /// The time of the earliest such request since which only probes have written to a database's primary.
+        [253] GetUnchangedSince { database: ResourceId } -> Option<scp_model::Timestamp>;
     }
 }
 

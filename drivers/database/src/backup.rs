@@ -38,7 +38,7 @@ pub(crate) use catch_up::catch_up;
 pub use chain::{Chain, ChainFile, ChainRange, OutOfRange};
 pub use folders::BackupFolders;
 pub(crate) use folders::evacuate;
-pub(crate) use keep::{BackupSpec, Keeper};
+pub(crate) use keep::{BackupSpec, Keeper, now};
 pub use listing::ArchiveListing;
 pub(crate) use rehearsal::Rehearsal;
 pub(crate) use remote::{BackupNodes, BackupStores};

@@ -302,6 +302,14 @@ impl Databases {
         Ok(Activity { used_mib, storage_mib, ..engine.activity().await? })
     }
 
+    /// The time of the earliest call since which only probes have written to the primary on this node.
+    pub async fn unchanged_since(&self, id: ResourceId) -> Option<Timestamp> {
+        let engine = self.running_engine(id).ok()?;
+        let epochs = (id, Epoch(0))..=(id, Epoch(u64::MAX));
+        let probe = self.members().range(epochs).next_back().map(|(_, running)| running.probe.clone())?;
+        probe.unchanged_since(&*engine).await.ok()?
+    }
+
     fn proxy_process(&self) -> Supervised {
         Supervised::at(self.config.paths.run.join("proxy.pid"))
     }

@@ -393,6 +393,8 @@ pub(crate) trait Engine: BackupSource {
     async fn activity(&self) -> io::Result<Activity>;
     /// A counter of the transactions that have ended. It may restart with the engine.
     async fn transactions(&self) -> io::Result<u64>;
+    /// A counter that every write but a probe raises. It is exact only between two probes, and `None` while it cannot tell.
+    async fn writes(&self) -> io::Result<Option<u64>>;
     /// Finds the transactions that this member has and the current primary lacks. The member is a stopped
     /// former primary or a running replica. The current primary must be reachable.
     async fn left_over(&self) -> io::Result<Option<LeftOver>>;

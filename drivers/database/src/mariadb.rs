@@ -428,6 +428,10 @@ impl Engine for MariaDb {
         self.count_transactions().await
     }
 
+    async fn writes(&self) -> io::Result<Option<u64>> {
+        self.count_writes().await
+    }
+
     async fn left_over(&self) -> io::Result<Option<LeftOver>> {
         self.beyond_primary().await
     }

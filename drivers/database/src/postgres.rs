@@ -28,6 +28,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
+    sync::atomic::AtomicU64,
     time::Duration,
 };
 
@@ -81,6 +82,8 @@ pub(crate) struct Postgres {
     /// The result of `pg_current_snapshot()` at the last WAL switch. While it is unchanged, no transaction
     /// has ended and no new switch is needed.
     saved: Mutex<String>,
+    /// How many probes have committed.
+    probes: AtomicU64,
     /// Set once the limit on the WAL that replication slots retain has been stored in the data directory.
     slots_bounded: OnceCell<()>,
     advice: watch::Sender<Option<String>>,
@@ -113,6 +116,7 @@ impl Postgres {
             site,
             client: Mutex::default(),
             saved: Mutex::default(),
+            probes: AtomicU64::default(),
             slots_bounded: OnceCell::new(),
             advice: watch::Sender::default(),
             conversions: Default::default(),
@@ -455,6 +459,10 @@ impl Engine for Postgres {
 
     async fn transactions(&self) -> io::Result<u64> {
         self.count_transactions().await
+    }
+
+    async fn writes(&self) -> io::Result<Option<u64>> {
+        self.count_writes().await
     }
 
     async fn left_over(&self) -> io::Result<Option<LeftOver>> {

@@ -12,20 +12,36 @@ use std::{
     time::Duration,
 };
 
-use scp_model::{ResourceId, Text, verdict::DatabaseRefusal};
+use scp_host::lock;
+use scp_model::{ResourceId, Text, Timestamp, verdict::DatabaseRefusal};
 use tokio::{
     net::UnixListener,
     sync::Mutex,
     time::{Instant, sleep, timeout},
 };
 
-use crate::{engine::Engine, no_space::SpaceErrors, paths::running, proxy, texts, usage::LastFull};
+use crate::{
+    backup::now, engine::Engine, no_space::SpaceErrors, paths::running, proxy, texts, usage::LastFull,
+};
 
 /// Timeout of a probe. A commit of MariaDB takes about eight syncs in a row, and may have to wait for the
 /// commit before it.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const REPLICA_POLL: Duration = Duration::from_secs(1);
 const SUCCESS_REUSED_FOR: Duration = Duration::from_secs(2);
+
+/// The latest count of an engine's [writes](Engine::writes), and when it was first seen.
+#[derive(Default)]
+struct Stillness(Option<(u64, Timestamp)>);
+
+impl Stillness {
+    fn observe(&mut self, writes: Option<u64>, at: Timestamp) -> Option<Timestamp> {
+        if self.0.map(|(known, _)| known) != writes {
+            self.0 = writes.map(|writes| (writes, at));
+        }
+        self.0.map(|(_, since)| since)
+    }
+}
 
 pub(crate) struct Probe {
     run: PathBuf,
@@ -38,6 +54,7 @@ pub(crate) struct Probe {
     pub(crate) refusal: std::sync::Mutex<Option<DatabaseRefusal>>,
     /// The end time and result of the last probe write. Locked during a write.
     last: Mutex<Option<(Instant, Result<(), Text>)>>,
+    stillness: std::sync::Mutex<Stillness>,
 }
 
 impl Probe {
@@ -50,7 +67,15 @@ impl Probe {
             last_full: LastFull::new(errors),
             refusal: std::sync::Mutex::default(),
             last: Mutex::default(),
+            stillness: std::sync::Mutex::default(),
         })
+    }
+
+    /// The time of the earliest call since which only probes have written.
+    pub(crate) async fn unchanged_since(&self, engine: &dyn Engine) -> io::Result<Option<Timestamp>> {
+        let _no_probe = self.last.lock().await;
+        let writes = engine.writes().await?;
+        Ok(lock(&self.stillness).observe(writes, now()))
     }
 
     /// Succeeds if a write has just committed. The write continues if the caller stops waiting.
@@ -108,5 +133,21 @@ impl Probe {
             written = engine.write_probe(&socket) => written,
             failed = relay => failed,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_is_unchanged_only_between_equal_counts() {
+        let mut stillness = Stillness::default();
+        let mut since = |writes, at| stillness.observe(writes, Timestamp(at)).map(|since| since.0);
+        assert_eq!(since(Some(7), 1), Some(1));
+        assert_eq!(since(Some(7), 2), Some(1));
+        assert_eq!(since(Some(8), 3), Some(3));
+        assert_eq!(since(None, 4), None);
+        assert_eq!(since(Some(8), 5), Some(5));
     }
 }

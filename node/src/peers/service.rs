@@ -396,6 +396,9 @@ impl Parts {
             NodeRequest::GetDatabaseActivity(request) => {
                 request.reply(&self.databases()?.activity(request.database).await.map_err(not_found)?)
             }
+            NodeRequest::GetUnchangedSince(request) => {
+                request.reply(&self.databases()?.unchanged_since(request.database).await)
+            }
             NodeRequest::CheckRestore(request) => request.reply(&self.restore_obstacle(&request).await),
             NodeRequest::GetAppServices(request) => request.reply(&self.app_services(request.key)),
             NodeRequest::GetReplacedFiles(request) => {

@@ -39,6 +39,10 @@ impl MariaDb {
         Ok(())
     }
 
+    pub(super) async fn count_writes(&self) -> io::Result<Option<u64>> {
+        Ok(self.applied_number().await?.checked_sub(self.probes.load(Ordering::Relaxed)))
+    }
+
     /// Counts transactions. MariaDB has no counter that includes autocommit transactions, so this counts each
     /// statement's commit, in the storage engine and in the binlog.
     pub(super) async fn count_transactions(&self) -> io::Result<u64> {

@@ -1,6 +1,6 @@
 //! PostgreSQL's health checks: the probe write, and counts of waiting commits and of transactions.
 
-use std::{io, path::Path};
+use std::{io, path::Path, sync::atomic::Ordering};
 
 use super::{Postgres, column};
 
@@ -38,6 +38,7 @@ impl Postgres {
     pub(super) async fn commit_probe(&self, socket: &Path) -> io::Result<()> {
         let client = self.connect_to(socket, "postgres").await?;
         let id = column(&client, PROBE).await?.concat().parse::<u64>().ok();
+        self.probes.fetch_add(1, Ordering::Relaxed);
 
         // If the probe is the only transaction since the last WAL switch, count it as already backed up. Otherwise
         // probes would make the backup close a WAL segment, and an idle database would write 16 MiB a minute.
@@ -48,6 +49,15 @@ impl Postgres {
         }
 
         Ok(())
+    }
+
+    /// Each transaction that writes takes an id. An open one below the snapshot's end would commit without moving that end.
+    pub(super) async fn count_writes(&self) -> io::Result<Option<u64>> {
+        const NEXT_ID: &str = "
+            SELECT pg_snapshot_xmax(seen) FROM pg_current_snapshot() AS seen
+            WHERE pg_snapshot_xmin(seen) = pg_snapshot_xmax(seen)";
+        let next_id = self.query(NEXT_ID).await?.concat().concat().parse::<u64>().ok();
+        Ok(next_id.and_then(|id| id.checked_sub(self.probes.load(Ordering::Relaxed))))
     }
 
     /// Counts the transactions, excluding the platform's own queries, which go to the database `postgres`.

@@ -10,10 +10,10 @@ mod upkeep;
 
 use std::{io, time::Duration};
 
-use futures::future::{BoxFuture, try_join_all};
-use scp_backend::ClusterError;
+use futures::future::{BoxFuture, join_all, try_join_all};
+use scp_backend::{ClusterError, requests::GetUnchangedSince};
 use scp_model::{
-    Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Subject, Text, Unit, VmId,
+    Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Subject, Text, Timestamp, Unit, VmId,
     app::{InstanceKey, update::AppUpdatePhase},
     fact::ReportBatch,
     vm::{VmPhase, snapshot::SnapshotConsistency},
@@ -52,6 +52,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout of the snapshot taken before a release is deployed. It is half of the time for which the router
 /// holds an application's requests.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long an update waits for its databases to count their writes. One that has not is restored if the update fails.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Snapshots {
     proposer: Proposer,
@@ -287,6 +289,15 @@ impl Snapshots {
     pub(crate) async fn before_merge(&self, key: InstanceKey) -> io::Result<()> {
         let state = self.proposer.published.state();
         let Some((share, owner)) = due_before_merge(&state, key) else { return Ok(()) };
+        if state.level >= Level::FIFTH
+            && let Some(app) = state.app(key.app)
+        {
+            let bindings = app.spec.template.databases.values();
+            let counts: Vec<_> =
+                bindings.map(|binding| self.count_writes(&state, binding.database)).collect();
+            let _ = timeout(COUNT_TIMEOUT, join_all(counts)).await;
+        }
+
         let taken = timeout(RELEASE_TIMEOUT, self.take(None, &[share], owner)).await;
         if !matches!(taken, Ok(Ok(Some(_)))) {
             tracing::warn!(app = %key.app, ?taken, "a release continues without a snapshot");
@@ -301,6 +312,16 @@ impl Snapshots {
         }
 
         Ok(())
+    }
+
+    /// Lets a database's primary note its writes so far, so that it can tell later whether a failed release has added any.
+    async fn count_writes(&self, state: &State, database: ResourceId) -> Option<Timestamp> {
+        let primary = state.storage.databases.get(&database)?.primary?;
+        if primary == self.proposer.me() {
+            return self.engines.databases.as_ref()?.unchanged_since(database).await;
+        }
+        let request = GetUnchangedSince { database };
+        wire::call(&*self.proposer.transport, primary, request, COUNT_TIMEOUT).await.ok()?
     }
 }
 

@@ -294,7 +294,12 @@ impl Plan {
     }
 
     /// Undoes a failed update. The state keeps the application from starting until this operation has ended.
-    async fn undo_update(&self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
+    async fn undo_update(mut self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
+        let app = work.subject;
+        let overdue = refused(&work.name, "is stopped, but still has an instance or a task");
+        wait(run, WAIT_S, &move |state| !state.is_at_work(app), overdue).await?;
+        self.skip_unchanged_databases(run).await?;
+
         if let Some(switch) = self.pending_switch(&run.call.state) {
             run.call
                 .state

@@ -383,7 +383,7 @@ impl Call {
     }
 
     /// Adds the request's precondition and label changes to the command.
-    fn amended(&mut self, command: Command) -> Result<Command, Problem> {
+    pub(crate) fn amended(&mut self, command: Command) -> Result<Command, Problem> {
         let tag = self.read.take();
         let labels = std::mem::take(&mut self.labels);
         let annotations = self.annotations.take();

@@ -170,6 +170,13 @@ impl Run {
         self.record().map_or_else(|| ImageId(Uuid::now_v7()), |record| record.image_id(rand::random()))
     }
 
+    /// Finds out whether a command would be refused as a step of this operation.
+    pub fn try_out(&self, command: Command) -> Result<(), Problem> {
+        let mut step = self.step();
+        let command = step.amended(command)?;
+        step.try_out(command)
+    }
+
     /// Commits a step that is undone if the operation does not succeed.
     pub async fn commit(&mut self, command: Command) -> Result<(), Problem> {
         self.send(self.call.step(), self.fence, command).await

@@ -1,7 +1,8 @@
 //! Decides which approvals a command needs under the [two-person rule](scp_model::compliance::approval).
 //!
 //! A project's own rule applies to it; without one, the city's does. Nodes and the leader need no approval. Nor does the city's
-//! recovery: it returns lost objects their own data, and so discloses and overwrites nothing.
+//! recovery: it returns lost objects their own data, and so discloses and overwrites nothing. Nor does the return of a failed
+//! update, which sets aside only what that update wrote.
 //!
 //! # Guarantees
 //! - Whoever is not a member of a project needs access for every command about it, except those in [`is_upkeep`]. A new command
@@ -105,8 +106,8 @@ impl State {
 
         if let Command::Amend(amend) = command
             && let Some(fence) = amend.fence
-            && let Some(recovery) = self.running_recovery()
-            && fence.operation == recovery.id
+            && (self.running_recovery().is_some_and(|recovery| recovery.id == fence.operation)
+                || self.is_return(fence.operation))
         {
             return Ok(Vec::new());
         }

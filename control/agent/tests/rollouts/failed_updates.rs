@@ -1,9 +1,14 @@
 //! What follows the failure of a release that has had a persistent application's data.
 
 use scp_model::{
-    Actor, Command, ImageId, Report, Subject,
+    Actor, Command, ImageId, Report, ResourceId, Subject, UserId,
     app::update::{AppUpdate, AppUpdatePhase},
-    operation::{ChangeOperation, OperationChange, OperationKind, OperationUpdate, Work, Workflow},
+    command::{Amend, CreateResource, CreateUser, SetQuota, SetTwoPersonRule},
+    operation::{
+        ChangeOperation, OperationChange, OperationFence, OperationKind, OperationUpdate, Work, Workflow,
+    },
+    resource::Spec,
+    tenancy::Quota,
     volume::snapshot::{SnapshotOwner, SnapshotReport},
 };
 use scp_state::State;
@@ -136,4 +141,50 @@ fn failed_updates_never_displace_the_point_of_the_previous_release() {
         complete_return(&mut city);
     }
     assert!(city.town.state.storage.volumes[&FILES].snapshot(point).is_some());
+}
+
+#[test]
+fn a_return_needs_neither_quota_nor_an_approval() {
+    let mut city = wiki();
+    push(&mut city, BROKEN);
+    city.settle();
+
+    let root = Actor::Local(city.town.node("n1"));
+    let rita = CreateUser {
+        id: UserId::from_u128(2),
+        name: town::name("rita"),
+        password_hash: "$argon2id$test".into(),
+        city_roles: Default::default(),
+        grants: Default::default(),
+        person: Default::default(),
+    };
+    let rule = SetTwoPersonRule { project: Some(PROJECT), approvers: [UserId::from_u128(1), rita.id].into() };
+    let quota = Quota { vms: 0, vcpus: 0, memory_mib: 0, disk_mib: 0, images: 0, keypairs: 0 };
+    city.ask(Command::CreateUser(rita));
+    city.ask(Command::SetQuota(SetQuota { project: PROJECT, quota: quota.into() }));
+    city.ask(Command::SetTwoPersonRule(rule));
+    let _ = start_return(&mut city);
+
+    let create = Command::CreateResource(Box::new(CreateResource {
+        id: ResourceId::from_u128(77),
+        name: town::name("stand-in"),
+        project: Some(PROJECT),
+        spec: Spec::Database(town::postgres(1, 512)),
+    }));
+    assert!(city.town.propose(root, create.clone()).is_err());
+
+    let operation = State::return_operation(update(&city));
+    let epoch = city.town.state.operations.get(operation).expect("it has started").epoch;
+    let step = Amend {
+        subject: scp_state::audit::subject_of(&create),
+        tag: None,
+        labels: Default::default(),
+        command: Some(create),
+        annotations: None,
+        fence: Some(OperationFence { operation, epoch, is_last: false, publishes: false, fills: false }),
+        protects: false,
+        activity: Default::default(),
+        restores: None,
+    };
+    assert_eq!(city.town.propose(root, Command::Amend(Box::new(step))), Ok(()));
 }

@@ -171,7 +171,10 @@ impl Plan {
             return Err(refused(name, &format!("shares its data with app {}", other.resource.name)));
         }
 
-        let keeps_names = state.level >= Level::FIFTH && state.may_switch(&plan.switch()).is_ok();
+        // A switch would need an approval when the application has stopped already.
+        let is_guarded = state.two_person_rule(app.resource.project).is_some();
+        let keeps_names =
+            state.level >= Level::FIFTH && !is_guarded && state.may_switch(&plan.switch()).is_ok();
         Ok(Self { keeps_names, ..plan })
     }
 

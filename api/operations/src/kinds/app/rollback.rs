@@ -277,7 +277,7 @@ impl Plan {
         // Try the switch first, so that the files do not return without the databases.
         renew(run).await?;
         let switch = self.pending_switch(&run.call.state).map(|switch| Command::SwitchData(Box::new(switch)));
-        let tried = switch.clone().map_or(Ok(()), |switch| run.call.step().try_out(switch));
+        let tried = switch.clone().map_or(Ok(()), |switch| run.try_out(switch));
         if let Err(problem) = tried {
             return self.abandon(run, taken).await.and(Err(problem));
         }

@@ -29,6 +29,12 @@ impl State {
         OperationId(derived_id(update.snapshot.0, "return").0)
     }
 
+    /// Whether an operation is the return that an application is waiting for.
+    pub(crate) fn is_return(&self, id: OperationId) -> bool {
+        let mut updates = self.apps().filter_map(|app| app.status.update_in(AppUpdatePhase::Returning));
+        updates.any(|update| Self::return_operation(update) == id)
+    }
+
     /// Whether the snapshot of an update's restore point was taken, and still exists.
     pub fn has_restore_point(&self, update: AppUpdate) -> bool {
         let snapshot =

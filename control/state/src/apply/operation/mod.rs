@@ -216,7 +216,7 @@ impl Change<'_> {
             .values()
             .filter(|operation| operation.work.project() == work.project())
             .count();
-        if running >= OPERATIONS_OF_PROJECT_MAX {
+        if running >= OPERATIONS_OF_PROJECT_MAX && !self.state.is_return(id) {
             return Err(message::too_many_operations(OPERATIONS_OF_PROJECT_MAX).limit_reached());
         }
 

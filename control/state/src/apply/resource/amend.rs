@@ -29,10 +29,12 @@ impl Effect for Amend {
     }
 }
 
-/// The project whose export this amendment is a step of. A download's only step creates a database's copy.
-fn exported_project(amendment: &Amend, change: &Change<'_>) -> Option<ProjectId> {
-    let work = &change.state.operations.get(amendment.fence?.operation)?.work;
-    if work.is(OperationKind::ExportDownload) { work.project() } else { None }
+/// The project whose quota does not apply to this step. An export's download and the return of a failed update need a
+/// database a second time, but only while they run.
+fn exempt_project(amendment: &Amend, change: &Change<'_>) -> Option<ProjectId> {
+    let id = amendment.fence?.operation;
+    let work = &change.state.operations.get(id)?.work;
+    if work.is(OperationKind::ExportDownload) || change.state.is_return(id) { work.project() } else { None }
 }
 
 fn amend(amendment: &Amend, change: &mut Change<'_>) -> Verdict {
@@ -55,7 +57,7 @@ fn amend(amendment: &Amend, change: &mut Change<'_>) -> Verdict {
         if let Some(command) = command {
             if let Some(restoration) = &amendment.restores {
                 change.recreate(amendment, command, restoration)?;
-            } else if let Some(project) = exported_project(amendment, change) {
+            } else if let Some(project) = exempt_project(amendment, change) {
                 change.without_quota(project, |change| effect(command).apply(change))?;
             } else {
                 effect(command).apply(change)?;

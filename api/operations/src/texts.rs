@@ -7,6 +7,7 @@ scp_model::catalogue! {
     restore_backup_instead() = "Restore a backup instead";
     app_rolling_out_release(name) = "app {name} is rolling out a release";
     no_room_for_returned_database(name) = "the servers have no room for a restored database of app {name}";
+    client_came_during_return(name) = "somebody has connected to a database of app {name}, and a return could lose their writes";
     no_writes_to_undo(title) = "Nothing was written to {title}, so it needs no restore";
     returns_to_restore_point(name, release, time) = "Application {name} returns to release {release} as it was at {time}, without all that was written since";
 

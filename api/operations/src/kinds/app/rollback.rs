@@ -18,7 +18,7 @@ use scp_client::{
 use scp_model::{
     Actor, Command, Digest, ImageId, Kind, Name, Proposal, Report, RequestId, ResourceId, ResourceKey,
     Timestamp, Unit,
-    app::{App, Template},
+    app::{App, Template, update::AppUpdatePhase},
     command::{CancelTask, ChangeResource, CreateResource, DeleteResource},
     database::{Database, Encryption, Restore},
     fact::ReportBatch,
@@ -309,8 +309,13 @@ impl Plan {
         self.restore_databases(run, work).await?;
 
         // A restore in place may have made another release live meanwhile.
-        if !self.app(run)?.status.is_returning() {
-            return Err(refused(&work.name, "has got another release meanwhile"));
+        let update = self.app(run)?.status.update_in(AppUpdatePhase::Returning);
+        let update = update.ok_or_else(|| refused(&work.name, "has got another release meanwhile"))?;
+
+        // A client's writes are lost only in a database that is replaced.
+        let is_published = run.record().is_some_and(|record| record.is_published);
+        if !update.may_return && !is_published && !self.databases.is_empty() {
+            return Err(Problem::new(Code::InUse, texts::client_came_during_return(&work.name)));
         }
         run.update(OperationUpdate::Publish).await?;
         self.replace_data(run, &work.name).await

@@ -114,6 +114,24 @@ impl Change<'_> {
             Some(AppUpdate { release: next, share, snapshot, at, may_return, phase });
     }
 
+    /// Notes a connection through the API, whose client may write to a database. Its update then keeps the data.
+    pub(in crate::apply) fn note_other_writer(&mut self, store: ResourceKey) {
+        let mut updates = Vec::new();
+        for app in self.state.apps() {
+            let live = app.status.live.and_then(|live| app.status.releases.get(&live));
+            if let Some(update) = app.status.update
+                && matches!(update.phase, AppUpdatePhase::Running | AppUpdatePhase::Returning)
+                && live.is_some_and(|live| live.template.uses(store))
+            {
+                updates.push((app.resource.id, update));
+            }
+        }
+
+        for (id, update) in updates {
+            self.app_status(id).update = Some(AppUpdate { may_return: false, ..update });
+        }
+    }
+
     /// Ends the running update, if there is one, because its release will not go live.
     pub(super) fn abandon_update(&mut self, id: ResourceId) {
         let state = &*self.state;

@@ -35,6 +35,12 @@ impl Effect for RecordAccess {
             at_most("bytes of a user's name", abroad.user.as_ref().map_or(0, String::len), USER_BYTES_MAX)?;
         }
         list_departure(self, change);
+
+        if let Subject::Resource(database) = subject
+            && matches!(self.access, Access::DatabaseConnection | Access::DatabaseImport)
+        {
+            change.note_other_writer(database);
+        }
         Ok(())
     }
 }

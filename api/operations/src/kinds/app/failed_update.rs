@@ -13,7 +13,10 @@ use scp_model::{
 use scp_state::{State, apps::AppRecord};
 use tokio::time::{sleep, timeout};
 
-use super::{point::Plan, rollback::AppRollbackSteps};
+use super::{
+    point::Plan,
+    rollback::{AppRollbackSteps, WAIT_S},
+};
 use crate::{Prefer, Steps, texts, workflow};
 
 /// How long the sessions of a stopped release may take to end. A statement that outlives its client can still commit.
@@ -78,7 +81,25 @@ async fn is_unchanged(run: &Run, database: ResourceId, at: Timestamp) -> bool {
     since.is_some_and(|since| since <= at.plus_ms(CLOCK_MARGIN_MS))
 }
 
+/// The size of a database's data, or of its disk if its primary does not answer.
+async fn size_mib(run: &Run, database: ResourceId) -> Option<u64> {
+    let (spec, status) = run.call.state.database_with_status(database)?;
+    let Some(primary) = status.primary else { return Some(spec.resources.disk_mib) };
+    let activity = run.call.cluster().call(primary, GetDatabaseActivity { database }, QUICK).await;
+    Some(activity.map_or(spec.resources.disk_mib, |activity| activity.used_mib))
+}
+
 impl Plan {
+    /// How much longer the application may be down for the restore of its databases. All attempts share that time.
+    pub(super) async fn patience(&self, run: &Run) -> Duration {
+        let mut limit_s = WAIT_S;
+        for &(database, _) in &self.databases {
+            limit_s += size_mib(run, database).await.unwrap_or_default();
+        }
+        let spent_ms = run.record().map_or(0, |record| run.call.cluster().now().since_ms(record.started_at));
+        Duration::from_secs(limit_s).saturating_sub(Duration::from_millis(spent_ms))
+    }
+
     /// Leaves out the databases that the failed release has not written to. An attempt keeps those that an earlier one has
     /// begun to restore, and adds none once files may have returned.
     pub(super) async fn skip_unchanged_databases(&mut self, run: &Run) -> Result<(), Problem> {

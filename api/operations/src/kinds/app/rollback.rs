@@ -33,7 +33,7 @@ use scp_model::{
 use scp_state::{State, apps::AppRecord};
 use scp_workflow::Host;
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::point::{Plan, next_number, refused};
@@ -47,7 +47,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Base timeout, which outlasts the failover of a server. A revert also gets a second for each MiB of the
 /// share.
-const WAIT_S: u64 = 600;
+pub(super) const WAIT_S: u64 = 600;
 /// How long the return of a failed update waits for servers to take a restored database.
 const PLACEMENT_S: u64 = 15;
 
@@ -306,14 +306,18 @@ impl Plan {
                 .may_switch(&switch)
                 .map_err(|rejection| run.call.refused(None, None, rejection))?;
         }
-        self.restore_databases(run, work).await?;
+
+        // Once the files may have returned, the databases have to follow.
+        let is_published = run.record().is_some_and(|record| record.is_published);
+        let patience = if is_published { Duration::MAX } else { self.patience(run).await };
+        let overdue = Problem::new(Code::WrongState, texts::return_takes_too_long(&work.name));
+        timeout(patience, self.restore_databases(run, work)).await.unwrap_or(Err(overdue))?;
 
         // A restore in place may have made another release live meanwhile.
         let update = self.app(run)?.status.update_in(AppUpdatePhase::Returning);
         let update = update.ok_or_else(|| refused(&work.name, "has got another release meanwhile"))?;
 
         // A client's writes are lost only in a database that is replaced.
-        let is_published = run.record().is_some_and(|record| record.is_published);
         if !update.may_return && !is_published && !self.databases.is_empty() {
             return Err(Problem::new(Code::InUse, texts::client_came_during_return(&work.name)));
         }

@@ -16,3 +16,14 @@ PHP
 }
 
 notes() { page "$1" "https://notes.apps.internal/${2:-}"; }
+
+# redirect_package STATUS: writes a site into wiki/ whose / redirects to a page with that status.
+redirect_package() {
+    mkdir -p wiki && sed "s/STATUS/$1/g" >wiki/index.php <<'PHP'
+<?php
+if (!isset($_GET['page'])) exit(header('Location: /?page=start'));
+http_response_code(STATUS);
+echo 'edition STATUS';
+PHP
+    echo 'health_timeout = 5' >wiki/scp.toml
+}

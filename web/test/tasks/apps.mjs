@@ -202,7 +202,7 @@ async function rollBackWithData(admin) {
   await settled("shop");
   await serves("shop", "", "Version 1");
   assert.equal((await fetchPage("shop", "?orders")).trim(), "1001");
-  await shell(`scpctl db delete ${former} --yes --purge`);
+  await shell(`scpctl trash purge ${former} --yes`);
 }
 
 async function deployImage(admin) {

@@ -369,7 +369,7 @@ impl<'a> Plan<'_, 'a> {
         let now = self.round.view.now;
         let live = status.live?;
         let is_quiet = self.round.state.is_quiet(Subject::Resource(self.app.resource.key()));
-        if self.app.spec.power != Power::Running || is_quiet || !self.has_data(live) || self.is_switching() {
+        if self.app.spec.power != Power::Running || is_quiet || !self.has_data(live) {
             return None;
         }
 

@@ -2,7 +2,10 @@
 
 use scp_model::{
     Actor, Command, ImageId, Report, ResourceId, Subject, UserId,
-    app::update::{AppUpdate, AppUpdatePhase},
+    app::{
+        CronJob,
+        update::{AppUpdate, AppUpdatePhase},
+    },
     command::{Amend, CreateResource, CreateUser, SetQuota, SetTwoPersonRule},
     operation::{
         ChangeOperation, OperationChange, OperationFence, OperationKind, OperationUpdate, Work, Workflow,
@@ -187,4 +190,17 @@ fn a_return_needs_neither_quota_nor_an_approval() {
         restores: None,
     };
     assert_eq!(city.town.propose(root, Command::Amend(Box::new(step))), Ok(()));
+}
+
+#[test]
+fn a_cron_job_that_is_due_during_a_long_migration_waits_and_is_not_skipped() {
+    let mut city = wiki();
+    city.change(|app| app.template.program.release_command = Some("wait".into()));
+    city.settle();
+
+    let job = CronJob { schedule: "* * * * *".into(), command: "true".into() };
+    city.change(|app| app.cron = [(town::name("often"), job)].into());
+    city.run(6 * 60);
+    let waiting = city.status().tasks.values().filter(|task| !task.has_ended()).count();
+    assert_eq!((city.starts("cron"), waiting), (0, 1));
 }

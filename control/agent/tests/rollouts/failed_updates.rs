@@ -1,10 +1,10 @@
 //! What follows the failure of a release that has had a persistent application's data.
 
 use scp_model::{
-    Actor, Command, ImageId, Report, ResourceId, Subject, UserId,
+    Actor, Command, Epoch, ImageId, Report, ResourceId, Subject, UserId,
     app::{
         CronJob,
-        update::{AppUpdate, AppUpdatePhase},
+        update::{AppUpdate, AppUpdatePhase, MailFate},
     },
     command::{Amend, CreateResource, CreateUser, SetQuota, SetTwoPersonRule},
     operation::{
@@ -203,4 +203,30 @@ fn a_cron_job_that_is_due_during_a_long_migration_waits_and_is_not_skipped() {
     city.run(6 * 60);
     let waiting = city.status().tasks.values().filter(|task| !task.has_ended()).count();
     assert_eq!((city.starts("cron"), waiting), (0, 1));
+}
+
+/// An instance of a release that could send mail.
+fn sender(city: &ControlPlane, release: u64) -> Epoch {
+    let mut instances = city.status().instances.iter();
+    let found = instances.find(|(_, instance)| instance.release == release && instance.job.merges());
+    *found.expect("the release has an instance").0
+}
+
+#[test]
+fn a_new_releases_mail_waits_and_is_dropped_with_its_data() {
+    let mut city = wiki();
+    let old = sender(&city, 1);
+    push(&mut city, BROKEN);
+    let failed = sender(&city, 2);
+    let fates = |city: &ControlPlane| [old, failed].map(|epoch| city.status().mail_fate(epoch));
+    assert_eq!(fates(&city), [MailFate::Send, MailFate::Hold]);
+    city.settle();
+    assert_eq!(fates(&city), [MailFate::Send, MailFate::Hold]);
+
+    complete_return(&mut city);
+    push(&mut city, &[]);
+    let successful = sender(&city, 3);
+    city.settle();
+    assert_eq!(fates(&city), [MailFate::Send, MailFate::Drop { release: 2 }]);
+    assert_eq!(city.status().mail_fate(successful), MailFate::Send);
 }

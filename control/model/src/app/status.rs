@@ -15,7 +15,7 @@ use super::{
     Template,
     logins::LoginStatus,
     order::InstanceRun,
-    update::{AppUpdate, AppUpdatePhase},
+    update::{AppTrial, AppUpdate, AppUpdatePhase},
 };
 use crate::{Epoch, ImageId, Name, NodeId, ResourceId, Resources, Since, Timestamp};
 
@@ -45,6 +45,9 @@ pub struct AppStatus {
     /// The last update that has recorded a restore point, until a release goes live.
     #[serde(default, with = "Since::<5>")]
     pub update: Option<AppUpdate>,
+    /// The latest instances that were placed before their release was live.
+    #[serde(default, with = "Since::<5>")]
+    pub trials: BTreeMap<Epoch, AppTrial>,
 }
 
 impl AppStatus {

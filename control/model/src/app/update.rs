@@ -10,7 +10,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ImageId, ResourceId, Timestamp};
+use super::status::AppStatus;
+use crate::{Epoch, ImageId, ResourceId, Timestamp};
+
+/// Number of [trials](AppTrial) that an application remembers. Servers act on them within seconds.
+const TRIALS_KEPT: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppUpdate {
@@ -42,5 +46,53 @@ impl AppUpdate {
     /// Whether the data has the writes of a release that never went live.
     pub const fn has_kept_data(self) -> bool {
         matches!(self.phase, AppUpdatePhase::Kept | AppUpdatePhase::Resumed)
+    }
+}
+
+/// An instance of a release that was to replace the live one. The record outlasts both, as the instance's queued mail does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppTrial {
+    pub release: u64,
+    /// The data has returned to the point before the release.
+    pub is_undone: bool,
+}
+
+/// What becomes of a queued mail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MailFate {
+    Send,
+    Hold,
+    /// The mail tells of changes that were taken back.
+    Drop {
+        release: u64,
+    },
+}
+
+impl AppStatus {
+    /// Records a new instance, if its release is to replace the live one.
+    pub fn note_trial(&mut self, epoch: Epoch, release: u64) {
+        if self.live.is_none() || self.next != Some(release) {
+            return;
+        }
+
+        self.trials.insert(epoch, AppTrial { release, is_undone: false });
+        if self.trials.len() > TRIALS_KEPT {
+            self.trials.pop_first();
+        }
+    }
+
+    /// The fate of a mail from the instance `sender`. A failed release's mail is sent if its data stays, because that data
+    /// may record the mail as sent.
+    pub fn mail_fate(&self, sender: Epoch) -> MailFate {
+        let Some(&AppTrial { release, is_undone }) = self.trials.get(&sender) else { return MailFate::Send };
+        let is_returning =
+            self.update_in(AppUpdatePhase::Returning).is_some_and(|update| update.release == release);
+        if is_undone {
+            MailFate::Drop { release }
+        } else if is_returning || self.next == Some(release) {
+            MailFate::Hold
+        } else {
+            MailFate::Send
+        }
     }
 }

@@ -16,7 +16,7 @@ use scp_backend::{MAIL_SERVICE, QueuedMail};
 use scp_host::lock;
 use scp_model::{
     Digest, Epoch, Kind, ResourceId, ResourceKey, Timestamp,
-    app::{settings::MailRelay, status::ReleasePhase},
+    app::{settings::MailRelay, update::MailFate},
     backoff::Backoff,
     encryption::keys::KeyName,
 };
@@ -77,20 +77,8 @@ fn age(id: MailId) -> Duration {
     UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_micros(id.queued_at_us))
 }
 
-/// Whether a mail is from a release that is to replace the live one, and has not done so yet.
-fn awaits_release(state: &State, id: MailId) -> bool {
-    let Some(status) = state.app(id.app).map(|app| app.status) else { return false };
-    let (Some(_), Some(next)) = (status.live, status.next) else { return false };
-    if let Some(instance) = status.instances.get(&Epoch(id.epoch)) {
-        return instance.release == next;
-    }
-
-    // The sender has ended, so it may have been the release command.
-    status.releases.get(&next).is_some_and(|release| {
-        release.phase == ReleasePhase::Starting
-            && release.template.program.release_command.is_some()
-            && id.queued_at_us / 1000 >= release.created_at.0
-    })
+fn fate(state: &State, id: MailId) -> MailFate {
+    state.app(id.app).map_or(MailFate::Send, |app| app.status.mail_fate(Epoch(id.epoch)))
 }
 
 /// Lists all queued mail, interleaved across applications.
@@ -274,6 +262,19 @@ impl MailDelivery {
         if mail.recipients == recipients { Ok(()) } else { self.store(id, mail).await }
     }
 
+    /// Removes a mail of a release whose data has returned to its restore point.
+    async fn discard(&self, id: MailId, release: u64) -> Result<()> {
+        let mail = self.apps.with_spool(move |spool| spool.read(id)).await;
+        let recipients =
+            mail.map_or_else(|_| "unknown recipients".to_owned(), |mail| mail.recipients.join(", "));
+        let text = format!(
+            "a mail to {recipients} was not delivered: the changes of release {release} were taken back"
+        );
+        self.apps.instances.note(id.app, "mail", &text);
+
+        self.store(id, Mail { recipients: Vec::new(), message: Vec::new() }).await
+    }
+
     async fn store(&self, id: MailId, mail: Mail) -> Result<()> {
         self.apps.with_spool(move |spool| spool.write(id, &mail)).await.context("cannot update the queue")
     }
@@ -308,8 +309,16 @@ impl Service for MailDelivery {
     }
 
     async fn reconcile(&mut self) -> Result<()> {
-        let mut queue = self.apps.with_spool(scan).await.context("cannot read the queue")?;
-        queue.retain(|id| !awaits_release(&self.proposer.published.state(), *id));
+        let mut queue = Vec::new();
+        for id in self.apps.with_spool(scan).await.context("cannot read the queue")? {
+            let fate = fate(&self.proposer.published.state(), id);
+            match fate {
+                MailFate::Send => queue.push(id),
+                MailFate::Hold => {}
+                MailFate::Drop { release } => self.discard(id, release).await?,
+            }
+        }
+
         let relay = city_relay(&self.proposer.published.state(), &self.proposer.keyring());
         if queue.is_empty() || relay != self.relay {
             self.relay = relay;

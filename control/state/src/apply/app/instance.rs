@@ -33,6 +33,9 @@ impl Change<'_> {
         let port = self.without_events(|change| change.whole(|change| change.make_port(key, job)));
         let root = self.select_root(app, number, node);
         let is_guarded = matches!(job, Job::Web(_)) && self.state.level >= Level::FIFTH;
+        if matches!(job, Job::Web(_) | Job::Release) && self.state.level >= Level::FIFTH {
+            self.app_status(app).note_trial(key.epoch, number);
+        }
 
         let status = self.app_status(app);
         let release = status.releases.get(&number).expect(KNOWN);

@@ -160,6 +160,9 @@ impl Change<'_> {
         let now = self.now();
         let status = self.app_status(key.id);
         status.update = Some(AppUpdate { phase, ..update });
+        for trial in status.trials.values_mut().filter(|trial| trial.release == update.release) {
+            trial.is_undone = has_returned;
+        }
         super::restart_waiting(status, now);
     }
 }

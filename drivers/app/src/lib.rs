@@ -54,6 +54,7 @@ mod layout;
 mod logs;
 mod neighbours;
 mod network;
+mod novelty;
 mod roots;
 mod runtime;
 mod spool;

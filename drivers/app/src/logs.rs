@@ -18,7 +18,10 @@ use scp_model::{
 };
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::layout::Spec;
+use crate::{
+    layout::Spec,
+    novelty::{Output, Printed},
+};
 
 const FILE: &str = "instances.log";
 /// Maximum size of the current log file, and of the rotated one.
@@ -52,8 +55,7 @@ struct Rate {
     second: u64,
     bytes: usize,
     dropped_lines: u64,
-    /// All that the processes have printed.
-    output_bytes: u64,
+    output: Output,
 }
 
 impl Log {
@@ -90,8 +92,8 @@ impl Log {
         self.append(&batch);
     }
 
-    pub(crate) fn output_bytes(&self) -> u64 {
-        lock(&self.rate).output_bytes
+    pub(crate) fn printed(&self) -> Printed {
+        lock(&self.rate).output.printed
     }
 
     /// Copies a process's output until its end.
@@ -113,7 +115,7 @@ impl Log {
     /// Logs a chunk of output. `line` carries an incomplete line over from the previous call.
     fn write_output(&self, output: &[u8], line: &mut Vec<u8>) {
         let mut rate = lock(&self.rate);
-        rate.output_bytes += output.len() as u64;
+        rate.output.printed.bytes += output.len() as u64;
         let mut batch = Vec::new();
         let second = now_us() / 1_000_000;
         if second != rate.second {
@@ -130,6 +132,7 @@ impl Log {
             }
 
             if rate.bytes < BYTES_A_SECOND_MAX {
+                rate.output.count_line(line);
                 self.encode(&mut rate, self.bounded(line), &mut batch);
             } else {
                 rate.dropped_lines += 1;

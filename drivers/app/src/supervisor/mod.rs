@@ -37,10 +37,7 @@ mod web;
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{
-        Arc, LazyLock,
-        atomic::{AtomicBool, AtomicUsize},
-    },
+    sync::{Arc, LazyLock, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -92,9 +89,7 @@ struct Instance {
     is_starting: AtomicBool,
     /// No health check has got a response from the process yet.
     awaits_first_answer: AtomicBool,
-    /// Number of [queries](patience::Query) in progress, and whether one has ended in this second.
-    queries: AtomicUsize,
-    has_got_answer: AtomicBool,
+    queries: Mutex<patience::Queries>,
 }
 
 /// An instance whose process can be started.
@@ -143,8 +138,7 @@ pub(crate) fn main(file: &Path) -> io::Result<()> {
         spec,
         is_starting: true.into(),
         awaits_first_answer: true.into(),
-        queries: AtomicUsize::new(0),
-        has_got_answer: false.into(),
+        queries: Mutex::default(),
     });
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).build()?;

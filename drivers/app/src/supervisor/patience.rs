@@ -4,49 +4,95 @@ use std::{
     convert::Infallible,
     fs,
     path::Path,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{Mutex, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use rustix::process::Pid;
+use scp_host::lock;
 use scp_sandbox::Group;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Instance, Prepared, comparison, health};
+use crate::novelty::Seen;
 
 const TICK: Duration = Duration::from_millis(500);
 /// Time that processes spend waiting for a CPU, a disk or a share is divided by this before it counts towards
 /// a timeout. It still counts in part, so that every timer eventually expires.
 const HELD_UP_DIVISOR: u32 = 8;
-/// The processor time and the transfers in one tick that are work, and more than health checks cause.
-const BUSY_CPU_TIME: Duration = Duration::from_millis(200);
-const BUSY_BYTES: u64 = 256 << 10;
+/// Writing this much in one tick is work, and more than health checks cause.
+const WORK_BYTES: u64 = 256 << 10;
+/// Lines that differ only in their numbers are progress for this long. They may count steps, or attempts.
+const NUMBERS_COUNT_FOR: Duration = Duration::from_secs(15 * 60);
+/// A login to a database has at most this many messages. They are random, so each poll would seem new.
+const LOGIN_MESSAGES_MAX: u64 = 16;
 /// A note of a query is current for this long.
 const QUERY_NOTE_LASTS: Duration = Duration::from_millis(1500);
 /// A start is timed again after this long, whatever it does.
 const PROGRESS_COUNTS_FOR: Duration = Duration::from_secs(6 * 3600);
 
-/// One connection to a database. It counts among the instance's queries while the client has spoken last.
+/// The work of an instance's databases. A repeated message is a poll, and does not count.
+#[derive(Default)]
+pub(super) struct Queries {
+    seen: Seen,
+    /// Number of new messages that await their answers, now and at the last look.
+    awaited: usize,
+    awaited_before: usize,
+    /// Since the last look, a new message has been answered, and one has been sent after a login.
+    has_got_answer: bool,
+    has_advanced: bool,
+}
+
+impl Queries {
+    /// Whether a new query was sent since the last look, or one has run all the time.
+    fn take_progress(&mut self) -> bool {
+        let is_long = self.awaited > 0 && self.awaited_before > 0 && !self.has_got_answer;
+        self.awaited_before = self.awaited;
+        self.has_got_answer = false;
+        std::mem::take(&mut self.has_advanced) || is_long
+    }
+}
+
+/// One connection to a database.
 pub(super) struct Query<'a> {
-    instance: &'a Instance,
-    is_awaited: AtomicBool,
+    all: &'a Mutex<Queries>,
+    exchange: Mutex<Exchange>,
+}
+
+#[derive(Default)]
+struct Exchange {
+    messages: u64,
+    has_server_spoken: bool,
+    is_awaited: bool,
 }
 
 impl<'a> Query<'a> {
-    pub(super) fn new(instance: &'a Instance) -> Self {
-        Self { instance, is_awaited: AtomicBool::new(false) }
+    pub(super) fn new(all: &'a Mutex<Queries>) -> Self {
+        Self { all, exchange: Mutex::default() }
     }
 
-    pub(super) fn ask(&self) {
-        if !self.is_awaited.swap(true, Relaxed) {
-            self.instance.queries.fetch_add(1, Relaxed);
+    pub(super) fn ask(&self, message: &[u8]) {
+        let mut exchange = lock(&self.exchange);
+        let mut all = lock(self.all);
+        exchange.messages += 1;
+        if message.is_empty() || !exchange.has_server_spoken || !all.seen.insert(message) {
+            return;
+        }
+
+        all.has_advanced |= exchange.messages > LOGIN_MESSAGES_MAX;
+        if !exchange.is_awaited {
+            exchange.is_awaited = true;
+            all.awaited += 1;
         }
     }
 
     pub(super) fn answer(&self) {
-        if self.is_awaited.swap(false, Relaxed) {
-            self.instance.queries.fetch_sub(1, Relaxed);
-            self.instance.has_got_answer.store(true, Relaxed);
+        let mut exchange = lock(&self.exchange);
+        exchange.has_server_spoken = true;
+        if std::mem::take(&mut exchange.is_awaited) {
+            let mut all = lock(self.all);
+            all.awaited -= 1;
+            all.has_got_answer = true;
         }
     }
 }
@@ -59,8 +105,7 @@ impl Drop for Query<'_> {
 
 /// Notes database work in a file, because the relay of a service is in another process.
 pub(super) fn note_queries(instance: &Instance) {
-    let has_got_answer = instance.has_got_answer.swap(false, Relaxed);
-    if has_got_answer || instance.queries.load(Relaxed) > 0 {
+    if lock(&instance.queries).take_progress() {
         touch(&instance.common_paths().querying());
     }
 }
@@ -75,39 +120,38 @@ pub(crate) fn is_fresh(file: &Path, period: Duration) -> bool {
     written.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < period))
 }
 
-/// What a sandbox's processes have done in one tick.
+/// What a sandbox's processes have done in one tick. Computing and reading are no work, because a loop that waits does both.
 struct Activity {
-    has_printed: bool,
-    has_queried: bool,
-    is_busy: bool,
-    is_held_up: bool,
+    has_printed_news: bool,
+    has_worked: bool,
+    is_starved: bool,
 }
 
-async fn watch_tick(instance: &Instance, group: &Group) -> Activity {
-    let output_before = instance.log.output_bytes();
-    let bytes_before = transferred_bytes(group);
+/// Watches one tick of a process that has run since `start`.
+async fn watch_tick(instance: &Instance, group: &Group, start: Instant) -> Activity {
+    let before = instance.log.printed();
+    let written_before = written_bytes(group);
     let cpu_before = cpu_time(group);
     sleep(TICK).await;
 
-    let used = cpu_time(group).saturating_sub(cpu_before);
+    let printed = instance.log.printed();
+    let has_new_numbers = printed.new_lines > before.new_lines && start.elapsed() < NUMBERS_COUNT_FOR;
+    let written = written_bytes(group).saturating_sub(written_before + printed.bytes - before.bytes);
+    let is_idle = cpu_time(group).saturating_sub(cpu_before) < TICK / 2;
     Activity {
-        has_printed: instance.log.output_bytes() > output_before,
-        has_queried: is_fresh(&instance.common_paths().querying(), QUERY_NOTE_LASTS),
-        is_busy: used >= BUSY_CPU_TIME || transferred_bytes(group).saturating_sub(bytes_before) >= BUSY_BYTES,
-        is_held_up: group.processes().into_iter().any(waits_for_server),
+        has_printed_news: printed.new_wordings > before.new_wordings || has_new_numbers,
+        has_worked: written >= WORK_BYTES || is_fresh(&instance.common_paths().querying(), QUERY_NOTE_LASTS),
+        is_starved: is_idle && group.processes().into_iter().any(waits_for_server),
     }
 }
 
-/// The bytes that the processes and their ended children have read and written.
-fn transferred_bytes(group: &Group) -> u64 {
+/// The bytes that the processes and their ended children have written, including their output.
+fn written_bytes(group: &Group) -> u64 {
     let of_process = |process: Pid| {
-        let counters =
-            fs::read_to_string(format!("/proc/{}/io", process.as_raw_nonzero())).unwrap_or_default();
-        let values =
-            counters.lines().filter_map(|line| line.strip_prefix("rchar: ").or(line.strip_prefix("wchar: ")));
-        values.filter_map(|value| value.parse::<u64>().ok()).sum::<u64>()
+        let counters = fs::read_to_string(format!("/proc/{}/io", process.as_raw_nonzero())).ok()?;
+        counters.lines().find_map(|line| line.strip_prefix("wchar: "))?.parse::<u64>().ok()
     };
-    group.processes().into_iter().map(of_process).sum()
+    group.processes().into_iter().filter_map(of_process).sum()
 }
 
 /// Like [`used_up`], for a start. While a web process does not listen yet, any progress renews the limit. Afterwards the checks
@@ -120,7 +164,7 @@ pub(super) async fn start_stalled(instance: &Instance, prepared: &Prepared, limi
     let first_ports = health::other_ports(prepared);
     let mut left = limit;
     while !left.is_zero() {
-        let activity = watch_tick(instance, prepared.sandbox.group()).await;
+        let activity = watch_tick(instance, prepared.sandbox.group(), start).await;
         let may_continue = start.elapsed() < PROGRESS_COUNTS_FOR;
         let connected = timeout(TICK, instance.network.connect(prepared.launch.port)).await;
         let is_preparing = serves_pages && matches!(connected, Ok(Err(_)));
@@ -128,28 +172,27 @@ pub(super) async fn start_stalled(instance: &Instance, prepared: &Prepared, limi
 
         // A server at the wrong port may print for ever.
         let listens_elsewhere = health::other_ports(prepared).iter().any(|port| !first_ports.contains(port));
-        let has_printed = activity.has_printed && !listens_elsewhere;
-        let is_working = activity.is_busy || activity.has_queried;
+        let has_printed = activity.has_printed_news && !listens_elsewhere;
         // An image's check runs in the sandbox, where its work looks like the application's.
         let is_answering = serves_pages && !has_image_check && instance.awaits_first_answer.load(Relaxed);
 
-        if may_continue && is_preparing && (has_printed || is_working) {
+        if may_continue && is_preparing && (has_printed || activity.has_worked) {
             left = limit;
             touch(&instance.common_paths().progress());
-        } else if may_continue && is_answering && is_working {
+        } else if may_continue && is_answering && activity.has_worked {
             touch(&instance.common_paths().progress());
         } else {
-            let is_starved = activity.is_held_up && !activity.is_busy;
-            left = left.saturating_sub(if is_starved { TICK / HELD_UP_DIVISOR } else { TICK });
+            left = left.saturating_sub(if activity.is_starved { TICK / HELD_UP_DIVISOR } else { TICK });
         }
     }
 }
 
 /// Notes the progress of a command that runs to its end, such as a migration.
 pub(super) async fn note_progress(instance: &Instance, prepared: &Prepared) -> Infallible {
+    let start = Instant::now();
     loop {
-        let activity = watch_tick(instance, prepared.sandbox.group()).await;
-        if activity.has_printed || activity.has_queried || activity.is_busy {
+        let activity = watch_tick(instance, prepared.sandbox.group(), start).await;
+        if activity.has_printed_news || activity.has_worked {
             touch(&instance.common_paths().progress());
         }
     }
@@ -181,4 +224,49 @@ fn waits_for_server(process: Pid) -> bool {
             // The kernel function in which FUSE requests sleep.
             || read("wchan").starts_with("request_wait_answer")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Opens a connection, whose login is like no other.
+    fn log_in(all: &Mutex<Queries>, nonce: u8) -> Query<'_> {
+        let connection = Query::new(all);
+        connection.answer();
+        connection.ask(&[nonce]);
+        connection.answer();
+        connection
+    }
+
+    #[test]
+    fn polls_are_no_progress() {
+        let all = Mutex::<Queries>::default();
+        let lasting = log_in(&all, 0);
+        let unanswered = Query::new(&all);
+        unanswered.ask(b"startup");
+
+        for nonce in 1..50 {
+            log_in(&all, nonce).ask(b"SELECT 1");
+            lasting.ask(b"SELECT 2");
+            lasting.answer();
+            assert!(!lock(&all).take_progress());
+        }
+    }
+
+    #[test]
+    fn a_long_query_and_many_different_ones_are_progress() {
+        let all = Mutex::<Queries>::default();
+        let connection = log_in(&all, 0);
+        connection.ask(b"ALTER TABLE orders");
+        let looks: Vec<bool> = (0..3).map(|_| lock(&all).take_progress()).collect();
+        assert_eq!(looks, [false, true, true]);
+
+        for row in 0..20 {
+            connection.ask(format!("INSERT {row}").as_bytes());
+            connection.answer();
+        }
+        assert!(lock(&all).take_progress());
+        assert!(!lock(&all).take_progress());
+    }
 }

@@ -128,8 +128,8 @@ impl Target {
             return copy_bidirectional(&mut client, &mut server).await.map(drop);
         }
 
-        let query = Query::new(&self.instance);
-        let mut client = InspectReader::new(client, |_: &[u8]| query.ask());
+        let query = Query::new(&self.instance.queries);
+        let mut client = InspectReader::new(client, |message: &[u8]| query.ask(message));
         let mut server = InspectReader::new(server, |_: &[u8]| query.answer());
         copy_bidirectional(&mut client, &mut server).await.map(drop)
     }

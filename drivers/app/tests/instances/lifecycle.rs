@@ -182,9 +182,11 @@ async fn a_start_outlasts_its_time_limit_only_while_it_makes_progress() {
     migrating.order.program.health.timeout_s = 3;
     node.start(&migrating).await;
 
-    let mut stuck = with_command(&node, "echo began; sleep 1000");
-    stuck.order.program.health.timeout_s = 2;
-    assert!(node.failure(&stuck).await.contains("not healthy within 2 s"));
+    for command in ["while sleep 0.2; do echo $(date +%T) waiting for db; done", "while :; do :; done"] {
+        let mut stuck = with_command(&node, command);
+        stuck.order.program.health.timeout_s = 1;
+        assert!(node.failure(&stuck).await.contains("not healthy within 1 s"), "{command}");
+    }
 }
 
 async fn an_instance_that_lost_writes_on_a_full_disk_gets_a_new_one() {

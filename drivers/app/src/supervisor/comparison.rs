@@ -2,7 +2,7 @@
 
 use std::{fs, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 use scp_host::file::{make_dir, replace};
 use scp_model::{
     Text,
@@ -28,6 +28,8 @@ use crate::{logs::now_us, texts};
 
 /// Time for a page of a new release, whose caches are empty.
 const PAGE_WITHIN: Duration = Duration::from_secs(25);
+/// Number of pages that are requested together. More could overload a small instance.
+const PAGES_AT_ONCE: usize = 3;
 /// Time for the last request to a stopping instance. Visitors wait meanwhile.
 const LAST_ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
@@ -56,6 +58,11 @@ impl Instance {
         }
     }
 
+    /// Whether the first comparison is running. It fills the caches, and each of its pages has a time limit of its own.
+    pub(super) fn is_warming_up(&self) -> bool {
+        self.comparisons_begun.load(Relaxed) == 1 && !self.has_compared.load(Relaxed)
+    }
+
     pub(super) fn excuses(&self, start: &str, answer: &Answer) -> bool {
         self.baseline().excuses(PageFault {
             state: answer.state(),
@@ -81,7 +88,12 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared) -> Verdict {
     pages.extend(popular);
 
     let visits = pages.into_iter().map(|(name, trail)| visit(instance, prepared, name, trail));
-    let warnings: Result<Vec<Option<Text>>, Verdict> = join_all(visits).await.into_iter().collect();
+    let visits: Vec<_> = visits.collect();
+    instance.comparisons_begun.fetch_add(1, Relaxed);
+    let warnings: Result<Vec<Option<Text>>, Verdict> =
+        stream::iter(visits).buffered(PAGES_AT_ONCE).try_collect().await;
+    instance.has_compared.store(true, Relaxed);
+
     let warnings = match warnings {
         Ok(warnings) => warnings,
         Err(verdict) => return verdict,

@@ -37,7 +37,10 @@ mod web;
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, LazyLock, Mutex, atomic::AtomicBool},
+    sync::{
+        Arc, LazyLock, Mutex,
+        atomic::{AtomicBool, AtomicUsize},
+    },
     time::Duration,
 };
 
@@ -90,6 +93,9 @@ struct Instance {
     /// No health check has got a response from the process yet.
     awaits_first_answer: AtomicBool,
     queries: Mutex<patience::Queries>,
+    /// How many [comparisons](comparison) have begun, and whether one has ended, with whatever result.
+    comparisons_begun: AtomicUsize,
+    has_compared: AtomicBool,
 }
 
 /// An instance whose process can be started.
@@ -139,6 +145,8 @@ pub(crate) fn main(file: &Path) -> io::Result<()> {
         is_starting: true.into(),
         awaits_first_answer: true.into(),
         queries: Mutex::default(),
+        comparisons_begun: AtomicUsize::new(0),
+        has_compared: false.into(),
     });
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).build()?;

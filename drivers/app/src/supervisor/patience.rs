@@ -179,7 +179,7 @@ pub(super) async fn start_stalled(instance: &Instance, prepared: &Prepared, limi
         if may_continue && is_preparing && (has_printed || activity.has_worked) {
             left = limit;
             touch(&instance.common_paths().progress());
-        } else if may_continue && is_answering && activity.has_worked {
+        } else if may_continue && (instance.is_warming_up() || (is_answering && activity.has_worked)) {
             touch(&instance.common_paths().progress());
         } else {
             left = left.saturating_sub(if activity.is_starved { TICK / HELD_UP_DIVISOR } else { TICK });

@@ -145,6 +145,7 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
             // If the deadline cut this check short, report the previous check's error, which is more
             // informative.
             Err(()) if !last.is_empty() && asked_at.elapsed() < limit / 2 => break last,
+            Err(()) if instance.has_compared.load(Relaxed) => break last,
             Err(()) => break texts::process_only_accepts(),
         };
 

@@ -26,6 +26,7 @@ crate::tests!(
     nightly: a_hung_supervisor_is_replaced, load_follows_the_cpu_time,
     a_live_release_waits_for_its_database_without_a_restart,
     a_start_that_waits_for_a_disk_gets_more_time,
+    cold_empty_and_moved_pages_fail_no_release,
     a_start_outlasts_its_time_limit_only_while_it_makes_progress,
     an_instance_that_lost_writes_on_a_full_disk_gets_a_new_one
 );
@@ -187,6 +188,30 @@ async fn a_start_outlasts_its_time_limit_only_while_it_makes_progress() {
         stuck.order.program.health.timeout_s = 1;
         assert!(node.failure(&stuck).await.contains("not healthy within 1 s"), "{command}");
     }
+}
+
+async fn cold_empty_and_moved_pages_fail_no_release() {
+    use scp_model::{
+        app::baseline::{Baseline, PageState, Predecessor},
+        verdict::traffic::PopularPage,
+    };
+
+    let node = Node::new();
+    let script = r#"<?php $page = $_GET["page"] ?? "";
+        if ($page == "cold") sleep(7);
+        if ($page == "private") exit(header("Location: /?page=401"));
+        if (is_numeric($page)) { http_response_code((int) $page); exit; }
+        echo "up";"#;
+    let mut app = node.app(Runtime::Php, &[("index.php", script)]);
+    app.order.hosts = ["town.example".to_owned()].into();
+    app.order.program.health.timeout_s = 5;
+
+    let popular =
+        |page: &str| PopularPage { host: "town.example".into(), target: format!("/?page={page}"), views: 3 };
+    let pages = ["cold", "private", "204", "304", "404"].map(popular).into();
+    app.inputs.baseline = Baseline::Replaces(Predecessor { first_page: Some(PageState::Content), pages });
+    node.start(&app).await;
+    node.logged(&app, "warning: GET /?page=* returned 404").await;
 }
 
 async fn an_instance_that_lost_writes_on_a_full_disk_gets_a_new_one() {

@@ -199,7 +199,7 @@ impl Watch {
     }
 
     fn record(&mut self, answer: Answer) {
-        if matches!(answer, Answer::Status(400..) | Answer::Blank)
+        if matches!(answer, Answer::Status(301 | 308 | 400..) | Answer::Blank)
             && let Some(pool) = self.pool_of_public_read()
         {
             lock(&pool.usage).popularity.doubt(&self.route.host, self.target());

@@ -37,7 +37,7 @@ pub struct Predecessor {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Baseline {
-    /// The application's first release, which only has to pass its health check.
+    /// The release only has to pass its health check, as an application's first does.
     #[default]
     First,
     /// The release is live already, so nothing is compared.
@@ -56,6 +56,18 @@ pub struct PageFault {
 }
 
 impl Baseline {
+    /// A restart cannot make a page worse, so it requests no further pages and delays no workers. It must stay possible
+    /// when the first page fails, or when nobody knows how that page answered.
+    pub const fn of_restart(first_page: Option<PageState>) -> Self {
+        match first_page {
+            None => Self::Live,
+            Some(PageState::Empty | PageState::Status(400..)) => {
+                Self::Replaces(Predecessor { first_page, pages: Vec::new() })
+            }
+            Some(PageState::Content | PageState::Status(_)) => Self::First,
+        }
+    }
+
     /// Whether an instance may get requests in spite of the fault.
     pub fn excuses(&self, fault: PageFault) -> bool {
         let is_closed = fault.state == PageState::Status(MAINTENANCE_STATUS);
@@ -92,6 +104,16 @@ mod tests {
             let fault = PageFault { state, is_first_page, announces_maintenance: true };
             assert_eq!(baseline.excuses(fault), expected, "{before:?}, then {fault:?}");
         }
+    }
+
+    #[test]
+    fn a_restart_compares_only_a_first_page_that_fails() {
+        let fault = PageFault { state: Status(503), is_first_page: true, announces_maintenance: true };
+        assert_eq!(Baseline::of_restart(Some(Content)), Baseline::First);
+        assert!(
+            Baseline::of_restart(Some(Status(503))).excuses(fault)
+                && Baseline::of_restart(None).excuses(fault)
+        );
     }
 
     #[test]

@@ -31,7 +31,7 @@ const PAGE_WITHIN: Duration = Duration::from_secs(25);
 /// Number of pages that are requested together. More could overload a small instance.
 const PAGES_AT_ONCE: usize = 3;
 /// Time for the last request to a stopping instance. Visitors wait meanwhile.
-const LAST_ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const LAST_ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// How a release's first page answered just before the release was stopped. Its successor starts too late to ask it.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

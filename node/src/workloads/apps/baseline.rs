@@ -28,7 +28,7 @@ use crate::peers::wire;
 
 /// Time for the servers' replies, and for the predecessor's first page. The new instance starts only afterwards.
 const REPLY_WITHIN: Duration = Duration::from_secs(1);
-const PAGE_WITHIN: Duration = Duration::from_secs(2);
+const PAGE_WITHIN: Duration = Duration::from_secs(1);
 
 fn pool_of(app: ResourceId) -> String {
     pool_name(ResourceKey { kind: Kind::App, id: app })
@@ -64,11 +64,14 @@ impl Applications {
         let last = reports.iter().filter_map(|report| report.last_answer).max_by_key(|(at_us, _)| *at_us);
         let first_page = if is_serving { present } else { last.and_then(|(_, state)| state) };
 
-        // A restart cannot make a page worse, and must stay possible when one is failing.
         let is_restart =
             Template { restarts: former.template.restarts, ..own.template.clone() } == former.template;
-        let popular = PopularPage::most_used(reports.into_iter().flat_map(|report| report.popular));
-        Baseline::Replaces(Predecessor { first_page, pages: if is_restart { Vec::new() } else { popular } })
+        if is_restart {
+            return Baseline::of_restart(first_page);
+        }
+
+        let pages = PopularPage::most_used(reports.into_iter().flat_map(|report| report.popular));
+        Baseline::Replaces(Predecessor { first_page, pages })
     }
 
     /// Requests the live release's first page through this node's router.

@@ -7,7 +7,7 @@ use scp_api_core::view::{
 use scp_model::{
     Epoch, Kind, ResourceId, ResourceKey, Subject,
     app::{
-        HealthKind, Template,
+        HealthKind, Template, baseline,
         order::{InstanceRun, Load},
         status::{Instance, Release, ReleasePhase, Task, TaskPhase},
         update::{AppUpdate, AppUpdatePhase},
@@ -240,8 +240,15 @@ fn release(
     before: Option<&Release>,
 ) -> v1::AppRelease {
     let package = state.compute.images.get(&release.template.package);
+    let codes = state.apps.codes.get(&app.resource.id);
+    let acceptable = match (&release.phase, codes) {
+        (ReleasePhase::Failed(why), Some(codes)) => baseline::is_acceptable(&codes.of([why.as_str()])),
+        _ => false,
+    };
+
     v1::AppRelease {
         number,
+        acceptable,
         phase: release.phase.word().into(),
         message: if let ReleasePhase::Failed(why) = &release.phase {
             Some(release_failure(state, app, why))

@@ -220,7 +220,8 @@ async fn failure(app: &Application, release: Option<u64>, why: String, client: &
         _ => what,
     });
     error.why.extend(why.lines().map(str::to_owned));
-    if app.spec.release.is_some() && why.contains("GET /") && why.contains(" returned ") {
+    let failed = app.spec.releases.iter().find(|known| Some(known.number) == release);
+    if app.spec.release.is_some() && failed.is_some_and(|failed| failed.acceptable) {
         error.why.push(texts::push_again_to_accept().colon(&"--accept").into());
     }
     error.why.extend(release.and_then(|failed| failed_update::outcome(app, failed)).map(String::from));

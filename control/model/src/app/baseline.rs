@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::verdict::traffic::PopularPage;
+use crate::{message::Codes, verdict::traffic::PopularPage};
 
 const MAINTENANCE_STATUS: u16 = 503;
 
@@ -83,6 +83,13 @@ impl Baseline {
     }
 }
 
+/// Whether the codes of a release's failure name a fault that [`Baseline::Accepted`] excuses.
+pub fn is_acceptable(cause: &Codes) -> bool {
+    const PAGE_FAULTS: [&str; 4] =
+        ["get_returned", "get_returned_empty_page", "page_redirects_endlessly", "page_worked_before"];
+    cause.messages().any(|message| PAGE_FAULTS.contains(&message.code.as_str()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{PageState::*, *};
@@ -114,6 +121,21 @@ mod tests {
             Baseline::of_restart(Some(Status(503))).excuses(fault)
                 && Baseline::of_restart(None).excuses(fault)
         );
+    }
+
+    #[test]
+    fn only_a_pages_fault_can_be_accepted() {
+        use crate::{Text, message, texts};
+
+        for (why, expected) in [
+            (texts::get_returned(&"/", &500), true),
+            (texts::get_returned_empty_page(&"/"), true),
+            (message::page_redirects_endlessly(&"/").text(), true),
+            (texts::get_got_no_response(&"/"), false),
+            (Text::from("curl: GET / returned 500"), false),
+        ] {
+            assert_eq!(is_acceptable(&texts::did_not_start(&"web.0", &why).codes()), expected, "{why}");
+        }
     }
 
     #[test]

@@ -184,6 +184,9 @@ pub struct AppRelease {
     pub phase: String,
     /// Why the release failed.
     pub message: Option<String>,
+    /// The release has failed for its pages' answers, which `accept` overrides.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub acceptable: bool,
     /// How this release differs from the previous one, such as `package` or `env`.
     pub changes: Vec<String>,
     /// The SHA-256 of the release's package.

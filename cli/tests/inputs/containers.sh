@@ -21,3 +21,15 @@ YAML
 push_ledger() { scpctl app push ledger/compose.yaml --registry-ca registry/ca.crt --share-size 128MiB --var "SITE=$1"; }
 
 ledger_page() { page "$1" "https://ledger.apps.internal/${2:-}"; }
+
+# kiosk_file CHECK: a site, and a worker with that health check.
+kiosk_file() {
+    mkdir -p kiosk
+    cat >kiosk/compose.yaml <<YAML
+services:
+  web: {image: '10.77.0.12:5000/box:1', mem_limit: 64m, stop_grace_period: 1s, command: 'httpd -f -p 80', ports: ['80:80']}
+  worker: {image: '10.77.0.12:5000/box:1', mem_limit: 64m, stop_grace_period: 1s, command: 'sleep 1000000', healthcheck: $1}
+YAML
+}
+
+push_kiosk() { scpctl app push kiosk/compose.yaml --registry-ca registry/ca.crt --share-size 128MiB; }

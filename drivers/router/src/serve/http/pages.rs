@@ -147,3 +147,17 @@ pub(super) fn escape(text: &str) -> String {
     };
     text.chars().take(255).map(escape).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_maintenance_page_says_when_to_return_and_is_not_cached() {
+        let response = error(Failure::Maintenance, "town.example");
+        assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(response.headers()[header::RETRY_AFTER], "60");
+        assert_eq!(response.headers()[header::CACHE_CONTROL], "no-store");
+        assert!(!error(Failure::NoBackend, "town.example").headers().contains_key(header::RETRY_AFTER));
+    }
+}

@@ -116,3 +116,4 @@ within() {
 . "$HERE/outbound.sh"
 . "$HERE/alerts.sh"
 . "$HERE/comparison.sh"
+. "$HERE/failed-updates.sh"

@@ -17,8 +17,8 @@ PHP
 
 notes() { page "$1" "https://notes.apps.internal/${2:-}"; }
 
-# redirect_package STATUS: writes a site into wiki/ whose / redirects to a page with that status.
-redirect_package() {
+# redirecting_notes STATUS: writes a site into wiki/ whose / redirects to a page with that status.
+redirecting_notes() {
     mkdir -p wiki && sed "s/STATUS/$1/g" >wiki/index.php <<'PHP'
 <?php
 if (!isset($_GET['page'])) exit(header('Location: /?page=start'));

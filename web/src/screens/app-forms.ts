@@ -253,6 +253,6 @@ export const databaseUserField = (): Field => ({
   label: t("Database user"),
   optional: true,
   hint: t(
-    "A user or role from the dump has only its grants. Empty: the rights of the login in the application's files, or else all rights (--db-user).",
+    "A user or role from the dump has only its grants. Empty: the rights of the login in the application's files, or else all rights.",
   ),
 });

@@ -129,11 +129,11 @@ export const texts = {
     "Sin esta opción se rechaza una base de datos con tablas de otro volcado. Sus datos actuales se pierden.",
     "Χωρίς αυτή την επιλογή απορρίπτεται μια βάση με πίνακες από άλλο dump. Τα τρέχοντα δεδομένα της χάνονται.",
   ],
-  "A user or role from the dump has only its grants. Empty: the rights of the login in the application's files, or else all rights (--db-user).":
+  "A user or role from the dump has only its grants. Empty: the rights of the login in the application's files, or else all rights.":
     [
-      "Um utilizador ou papel do dump tem apenas as suas permissões. Vazio: os direitos do utilizador indicado nos ficheiros da aplicação, ou então todos (--db-user).",
-      "Un usuario o rol del volcado solo tiene sus permisos. Vacío: los derechos del usuario indicado en los archivos de la aplicación, o si no, todos (--db-user).",
-      "Ένας χρήστης ή ρόλος από το dump έχει μόνο τα δικαιώματά του. Κενό: τα δικαιώματα του χρήστη που δηλώνουν τα αρχεία της εφαρμογής, αλλιώς όλα (--db-user).",
+      "Um utilizador ou papel do dump tem apenas as suas permissões. Vazio: os direitos do utilizador indicado nos ficheiros da aplicação, ou então todos.",
+      "Un usuario o rol del volcado solo tiene sus permisos. Vacío: los derechos del usuario indicado en los archivos de la aplicación, o si no, todos.",
+      "Ένας χρήστης ή ρόλος από το dump έχει μόνο τα δικαιώματά του. Κενό: τα δικαιώματα του χρήστη που δηλώνουν τα αρχεία της εφαρμογής, αλλιώς όλα.",
     ],
   "Database user": ["Utilizador da base de dados", "Usuario de la base de datos", "Χρήστης της βάσης δεδομένων"],
   "In place. The present state stays in the trash": [

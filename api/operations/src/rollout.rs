@@ -87,7 +87,8 @@ impl Rollout {
     pub(crate) fn phase(&self) -> v1::OperationPhase {
         match self.outcome {
             Outcome::RollingOut(_) | Outcome::Returning => v1::OperationPhase::Running,
-            Outcome::Live(_) | Outcome::Unknown => v1::OperationPhase::Succeeded,
+            Outcome::Live(_) => v1::OperationPhase::Succeeded,
+            Outcome::Unknown => v1::OperationPhase::Unknown,
             Outcome::Failed(_) => v1::OperationPhase::Failed,
             Outcome::Cancelled | Outcome::Stopped => v1::OperationPhase::Cancelled,
         }
@@ -107,22 +108,26 @@ impl Rollout {
         matches!(self.outcome, Outcome::RollingOut(_))
     }
 
-    /// Why the release of the application `name` has not gone live.
+    /// Why the release of the application `name` has not gone live, or is not known to have.
     pub(crate) fn error(&self, name: &str) -> Option<Problem> {
-        let number = self.release?.number;
+        let number = self.release.map(|release| release.number);
         let ended = |why: Text| {
             let show = format!("scpctl app show {name}");
             Problem::new(Code::WrongState, why).remedy(texts::see_state().colon(&show))
         };
 
         match &self.outcome {
-            Outcome::RollingOut(_) | Outcome::Live(_) | Outcome::Returning | Outcome::Unknown => None,
+            Outcome::RollingOut(_) | Outcome::Live(_) | Outcome::Returning => None,
+            Outcome::Unknown => {
+                let releases = texts::see_state().colon(&format!("scpctl app releases {name}"));
+                Some(Problem::new(Code::Failed, texts::outcome_of_push_is_unknown()).remedy(releases))
+            }
             Outcome::Failed(why) => {
                 let log = see_whole_release_log().colon(&format!("scpctl app logs {name}"));
-                Some(Problem::new(Code::Failed, release_failed(&number, why)).remedy(log))
+                Some(Problem::new(Code::Failed, release_failed(&number?, why)).remedy(log))
             }
-            Outcome::Cancelled => Some(ended(texts::rollout_was_cancelled(&number))),
-            Outcome::Stopped => Some(ended(texts::rollout_was_stopped(&number))),
+            Outcome::Cancelled => Some(ended(texts::rollout_was_cancelled(&number?))),
+            Outcome::Stopped => Some(ended(texts::rollout_was_stopped(&number?))),
         }
     }
 }

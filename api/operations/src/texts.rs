@@ -89,6 +89,7 @@ scp_model::catalogue! {
     upload_again() = "Upload it again";
     operation_cancelled() = "the operation was cancelled";
     rollout_was_cancelled(number) = "release {number} was cancelled, replaced by a later change, or deleted with its application";
+    outcome_of_push_is_unknown() = "the outcome of this push is unknown, because its release is no longer kept or this server cannot decrypt its record";
     rollout_was_stopped(number) = "the application was stopped or deleted before release {number} went live";
     see_by_whom() = "See by whom";
 }

@@ -171,12 +171,6 @@ pub(crate) async fn follow_through_outages(operation: Operation, app: &App) -> R
 
 /// Waits for the release of a push, and fails as `scpctl app push` would. Any other operation is returned as it is.
 async fn follow_rollout(operation: Operation, app: &App) -> Result<Operation> {
-    if operation.release_phase() == Some("unknown") {
-        return Err(CliError::failed("the outcome of this push is unknown")
-            .because("its release is no longer kept, or this server cannot decrypt its record")
-            .remedy(format!("see which release is live: scpctl app releases {}", operation.name)));
-    }
-
     let client = app.client().await?;
     if matches!(operation.phase, OperationPhase::Running | OperationPhase::Failed) {
         let pushed: Pushed = workflow::result(operation.report.result.clone())?;
@@ -297,11 +291,11 @@ fn phase(operation: &Operation) -> String {
         OperationPhase::Succeeded => "succeeded",
         OperationPhase::Failed => "failed",
         OperationPhase::Cancelled => "cancelled",
+        OperationPhase::Unknown => return "unknown".into(),
     };
     let number = &operation.report.result["release"];
 
     match (operation.release_phase(), operation.progress) {
-        (Some("unknown"), _) => "ended: the outcome of its release is unknown".into(),
         (Some("failed"), _) => format!("{word}: release {number} has failed"),
         (Some(phase), _) => format!("{word}: release {number} is {phase}"),
         (None, Some(at)) => format!("{word}: {} of {}", bytes(at.done_bytes), bytes(at.total_bytes)),
@@ -330,7 +324,7 @@ fn row(operation: &Operation) -> [String; 6] {
 }
 
 pub(crate) fn show(operation: &Operation) -> String {
-    let error = if operation.phase == OperationPhase::Failed { operation.error.as_ref() } else { None };
+    let error = if operation.phase == OperationPhase::Cancelled { None } else { operation.error.as_ref() };
     let further = [
         ("project", operation.project.as_ref().map(|project| project.name.clone())),
         ("started by", Some(operation.started_by.clone())),
@@ -372,6 +366,6 @@ mod tests {
         assert_eq!(shown("running", "building"), "running: release 2 is building");
         assert_eq!(shown("succeeded", "live"), "succeeded: release 2 is live");
         assert_eq!(shown("failed", "failed"), "failed: release 2 has failed");
-        assert!(!shown("succeeded", "unknown").contains("succeeded"));
+        assert_eq!(shown("unknown", "unknown"), "unknown");
     }
 }

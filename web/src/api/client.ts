@@ -122,7 +122,7 @@ const TEST_MS_MAX = 600_000;
 export const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** The phase of the release that a push has created. */
-export const releasePhase = ({ report }: Api["Operation"]) =>
+const releasePhase = ({ report }: Api["Operation"]) =>
   (report.result as { release_phase?: string } | undefined)?.release_phase;
 
 /**

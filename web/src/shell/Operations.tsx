@@ -1,7 +1,7 @@
 // The city's operations, in the top bar. They run on servers, so a new tab shows those that a closed tab has started.
 import { useEffect, useRef } from "preact/hooks";
 import { may, projectLabel } from "../api/access";
-import { ApiError, call, get, releasePhase, type Upload, uploads } from "../api/client";
+import { ApiError, call, get, type Upload, uploads } from "../api/client";
 import { scan, useItems, useLoad } from "../api/hooks";
 import type { Api } from "../api/types";
 import { destructive } from "../forms/model";
@@ -31,12 +31,11 @@ const PHASES = {
   succeeded: ["good", "Finished"],
   failed: ["bad", "Failed"],
   cancelled: ["idle", "Cancelled"],
+  unknown: ["idle", "Unknown"],
 } satisfies Record<Operation["phase"], [string, Label]>;
 const ENDED_SHOWN = 20;
 
 const titleOf = (it: Operation) => `${t(KINDS.find(([kind]) => kind.test(it.kind))?.[1] ?? "Operation")}: ${it.name}`;
-const phaseOf = (it: Operation): [string, Label] =>
-  releasePhase(it) === "unknown" ? ["idle", "Unknown"] : PHASES[it.phase];
 const shareOf = ({ progress }: Operation) =>
   progress?.total_bytes ? progress.done_bytes / progress.total_bytes : undefined;
 
@@ -51,7 +50,7 @@ const cancel = (it: Operation) =>
   }));
 
 function Row({ it }: { it: Operation }) {
-  const [tone, label] = phaseOf(it);
+  const [tone, label] = PHASES[it.phase];
   const problem = it.error ?? it.obstacle;
   const notes = [...(it.report.notes ?? []), it.phase === "running" && it.report.waiting_for].filter(
     (note) => typeof note === "string",
@@ -162,7 +161,7 @@ export function Operations() {
   const { data } = useItems<Operation>("/v1/operations?phase=running");
   const before = useRef<Operation[]>([]);
   useEffect(() => {
-    const report = (it: Operation) => announce(`${titleOf(it)} · ${t(phaseOf(it)[1])}`);
+    const report = (it: Operation) => announce(`${titleOf(it)} · ${t(PHASES[it.phase][1])}`);
     for (const { id } of before.current)
       if (!data?.some((it) => it.id === id)) get<Operation>(`/v1/operations/${id}`).then(report, () => undefined);
     before.current = data ?? [];

@@ -19,6 +19,8 @@ pub enum OperationPhase {
     Succeeded,
     Failed,
     Cancelled,
+    /// A push has created its release, but this server cannot tell whether that went live.
+    Unknown,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -52,7 +54,7 @@ pub struct Operation {
     /// Why a running operation cannot commit at the moment. Only its runner knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<Problem>,
-    /// Present if the operation has failed or was cancelled.
+    /// Present if the operation has failed, was cancelled, or has an unknown outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Problem>,
     /// The objects that the operation has created. After an error: those that remain because they were in use.

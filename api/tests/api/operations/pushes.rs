@@ -160,4 +160,12 @@ async fn the_outcome_of_a_push_outlasts_its_release() {
     assert_eq!(release_phase(&city.get("member", &succeeded).await.ok()), "retired");
     assert_eq!(phase(&city, &failed).await, "failed");
     assert_eq!(phase(&city, &cancelled).await, "cancelled");
+
+    // Without its events too, a failed push must not look like a success.
+    let mut state = city.cluster.snapshot();
+    state.events = Default::default();
+    city.cluster.reset(state);
+
+    let shown = city.get("member", &failed).await.ok();
+    assert!(shown["phase"] == "unknown" && shown["error"].is_object(), "{shown}");
 }

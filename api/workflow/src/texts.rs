@@ -35,6 +35,7 @@ scp_model::catalogue! {
     to_replace_failed_release() = "To push a corrected release from its directory, or the same one with --accept";
     to_accept_kept_data() = "To start the old release on the data as it is";
     older_release_may_need_its_data() = "An older release may not run on newer data. To return to its data too";
+    correct_failed_migration() = "Correct the migration, or the data on which it has failed, and push again";
     state_forgotten_migration() = "If this version needs a migration, push with --release COMMAND";
     see_whole_release_log() = "The whole log";
 }

@@ -10,7 +10,7 @@ use scp_model::{
         HealthKind, Template, baseline,
         order::{InstanceRun, Load},
         status::{Instance, Release, ReleasePhase, Task, TaskPhase},
-        update::{AppUpdate, AppUpdatePhase},
+        update::{AppUpdate, AppUpdatePhase, is_failed_migration},
     },
     login_url::LoginUrl,
     site::Site,
@@ -252,14 +252,27 @@ fn release(
 ) -> v1::AppRelease {
     let package = state.compute.images.get(&release.template.package);
     let codes = state.apps.codes.get(&app.resource.id);
-    let acceptable = match (&release.phase, codes) {
-        (ReleasePhase::Failed(why), Some(codes)) => baseline::is_acceptable(&codes.of([why.as_str()])),
-        _ => false,
+    let cause = match (&release.phase, codes) {
+        (ReleasePhase::Failed(why), Some(codes)) => Some(codes.of([why.as_str()])),
+        _ => None,
+    };
+
+    // A Compose file takes no release command.
+    let program = &release.template.program;
+    let may_lack_migration = matches!(release.phase, ReleasePhase::Failed(_))
+        && app.status.update.is_some_and(|update| update.release == number)
+        && program.release_command.is_none()
+        && !program.is_composed();
+    let migration_fault = if cause.as_ref().is_some_and(is_failed_migration) {
+        Some(v1::AppMigrationFault::Failed)
+    } else {
+        may_lack_migration.then_some(v1::AppMigrationFault::Absent)
     };
 
     v1::AppRelease {
         number,
-        acceptable,
+        acceptable: cause.as_ref().is_some_and(baseline::is_acceptable),
+        migration_fault,
         phase: release.phase.word().into(),
         message: if let ReleasePhase::Failed(why) = &release.phase {
             Some(release_failure(state, app, why))

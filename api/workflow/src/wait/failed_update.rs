@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-use scp_client::v1::{self, AppPhase, AppUpdateData};
-use scp_model::{Text, app::Runtime};
+use scp_client::v1::{self, AppMigrationFault, AppPhase, AppUpdateData};
+use scp_model::Text;
 
 use crate::texts;
 
@@ -56,12 +56,10 @@ pub(super) fn outcome(app: &v1::Resource<v1::App>, failed: u64) -> Option<Text> 
 /// The likely remedy for a release that has failed on an application's data.
 pub(super) fn remedy(app: &v1::Resource<v1::App>, failed: u64) -> Option<Text> {
     let spec = &app.spec;
-    let digest_of = |number: u64| {
-        spec.releases.iter().find(|release| release.number == number).map(|release| &release.digest)
-    };
-    let digest = digest_of(failed)?;
+    let find = |number: u64| spec.releases.iter().find(|release| release.number == number);
+    let v1::AppRelease { digest, migration_fault, .. } = find(failed)?;
 
-    let is_other_package = Some(digest) != digest_of(spec.release?);
+    let is_other_package = find(spec.release?).is_none_or(|live| live.digest != *digest);
     let earlier =
         spec.releases.iter().rfind(|release| release.phase == "retired" && release.digest == *digest);
     if let Some(earlier) = earlier
@@ -72,11 +70,8 @@ pub(super) fn remedy(app: &v1::Resource<v1::App>, failed: u64) -> Option<Text> {
         return Some(texts::older_release_may_need_its_data().colon(&command));
     }
 
-    if spec.failed_update.as_ref()?.release != failed {
-        return None;
-    }
-
-    // A Compose file takes no release command.
-    let is_composed = spec.program.runtime == Runtime::Oci.word() && !spec.program.services.is_empty();
-    (!is_composed).then(texts::state_forgotten_migration)
+    migration_fault.map(|fault| match fault {
+        AppMigrationFault::Failed => texts::correct_failed_migration(),
+        AppMigrationFault::Absent => texts::state_forgotten_migration(),
+    })
 }

@@ -11,7 +11,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::status::AppStatus;
-use crate::{Epoch, ImageId, ResourceId, Timestamp};
+use crate::{Epoch, ImageId, ResourceId, Timestamp, message::Codes};
 
 /// Number of [trials](AppTrial) that an application remembers. Servers act on them within seconds.
 const TRIALS_KEPT: usize = 32;
@@ -52,6 +52,11 @@ impl AppUpdate {
     pub const fn has_kept_data(self) -> bool {
         matches!(self.phase, AppUpdatePhase::Kept)
     }
+}
+
+/// Whether the cause of a release's failure is its release command.
+pub fn is_failed_migration(cause: &Codes) -> bool {
+    cause.messages().any(|message| message.code.as_str() == "release_command_failed")
 }
 
 /// An instance of a release that was to replace the live one. The record outlasts both, as the instance's queued mail does.
@@ -101,5 +106,19 @@ impl AppStatus {
         } else {
             MailFate::Send
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_failed_migration;
+    use crate::texts;
+
+    #[test]
+    fn a_failed_migration_is_recognised_by_its_code_and_not_by_its_words() {
+        let migration = texts::release_command_failed(&"1");
+        let start = texts::did_not_start(&"web.0", &"the release command failed: 2");
+        assert!(is_failed_migration(&migration.codes()));
+        assert!(!is_failed_migration(&start.codes()));
     }
 }

@@ -28,6 +28,11 @@ export const texts = {
     "Una versión anterior puede no funcionar con datos más recientes. Una reversión con datos también recupera sus datos.",
     "Μια παλαιότερη έκδοση μπορεί να μη λειτουργεί με νεότερα δεδομένα. Η επαναφορά με δεδομένα επιστρέφει και τα δεδομένα της.",
   ],
+  "Correct the migration, or the data on which it has failed, and deploy again.": [
+    "Corrija a migração, ou os dados em que falhou, e implemente de novo.",
+    "Corrija la migración, o los datos en los que ha fallado, y despliegue de nuevo.",
+    "Διορθώστε τη μετάπτωση, ή τα δεδομένα στα οποία απέτυχε, και αναπτύξτε ξανά.",
+  ],
   "If this version needs a migration, deploy it again with a migration command.": [
     "Se esta versão precisar de uma migração, implemente-a de novo com um comando de migração.",
     "Si esta versión necesita una migración, despliéguela de nuevo con un comando de migración.",

@@ -52,11 +52,10 @@ function rolledBackTo(app: App, { digest }: Release): Release | undefined {
 function remedyOf(app: App, failed: Release): string | false {
   if (rolledBackTo(app, failed))
     return t("An older release may not run on newer data. A rollback with data also returns its data.");
-  // A Compose file takes no migration command.
-  const isComposed = app.program.runtime === "oci" && Object.keys(app.program.services ?? {}).length > 0;
+  if (failed.migration_fault === "failed")
+    return t("Correct the migration, or the data on which it has failed, and deploy again.");
   return (
-    app.failed_update?.release === failed.number &&
-    !isComposed &&
+    failed.migration_fault === "absent" &&
     t("If this version needs a migration, deploy it again with a migration command.")
   );
 }

@@ -193,11 +193,23 @@ pub struct AppRelease {
     /// The release has failed for its pages' answers, which `accept` overrides.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub acceptable: bool,
+    /// How a migration may explain the release's failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub migration_fault: Option<AppMigrationFault>,
     /// How this release differs from the previous one, such as `package` or `env`.
     pub changes: Vec<String>,
     /// The SHA-256 of the release's package.
     pub digest: String,
     pub created_at: Time,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AppMigrationFault {
+    /// The release command has failed.
+    Failed,
+    /// The release has failed on the application's data, and has no release command although it could have one.
+    Absent,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

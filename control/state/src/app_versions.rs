@@ -4,7 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    app::{Template, status::AppStatus},
+    ImageId,
+    app::{
+        Template,
+        status::{AppStatus, Release},
+    },
     volume::snapshot::RELEASE_SNAPSHOTS_MAX,
 };
 
@@ -15,9 +19,9 @@ use crate::State;
 pub enum CodeDifference {
     /// The same upload runs in the same way, as after a restart or a changed variable.
     None,
-    /// The same package was pushed again.
+    /// The same package was pushed again, and any pull has brought the same images.
     Upload,
-    /// The same package is built or started differently, or its images were pulled again.
+    /// The same package is built or started differently, or a pull has brought other images under the same names.
     Program,
     /// Another package, or services with other images.
     Version,
@@ -33,17 +37,26 @@ impl State {
     }
 
     fn have_equal_uploads(&self, one: &Template, other: &Template) -> bool {
-        let content = |template: &Template| {
-            let archive = self.compute.images.get(&template.package).filter(|archive| archive.is_archive)?;
-            Some((archive.project, archive.content.digest))
-        };
-        one.package == other.package || content(one).is_some_and(|own| Some(own) == content(other))
+        self.are_equal_archives(one.package, other.package)
     }
 
-    pub fn code_difference(&self, one: &Template, other: &Template) -> CodeDifference {
+    fn are_equal_archives(&self, one: ImageId, other: ImageId) -> bool {
+        let content = |id: ImageId| {
+            let archive = self.compute.images.get(&id).filter(|archive| archive.is_archive)?;
+            Some((archive.project, archive.content.digest))
+        };
+        one == other || content(one).is_some_and(|own| Some(own) == content(other))
+    }
+
+    pub fn code_difference(&self, one: &Release, other: &Release) -> CodeDifference {
+        // Pulls of the same images have equal results.
+        let has_same_code =
+            one.code.zip(other.code).is_some_and(|(one, other)| self.are_equal_archives(one, other));
+
+        let (one, other) = (&one.template, &other.template);
         if !self.have_equal_uploads(one, other) || one.program.images() != other.program.images() {
             CodeDifference::Version
-        } else if one.program != other.program || !self.is_same_package(one, other) {
+        } else if one.program != other.program || !(has_same_code || self.is_same_package(one, other)) {
             CodeDifference::Program
         } else if one.package == other.package {
             CodeDifference::None
@@ -57,7 +70,7 @@ impl State {
         let were_live = || status.releases.iter().filter(|(_, release)| release.phase.was_live());
         let mut retired = BTreeMap::new();
         for ((number, release), (_, successor)) in were_live().zip(were_live().skip(1)) {
-            retired.insert(*number, self.code_difference(&release.template, &successor.template));
+            retired.insert(*number, self.code_difference(release, successor));
         }
         retired
     }

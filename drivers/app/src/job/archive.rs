@@ -202,6 +202,7 @@ fn remove_earlier(dir: &Path, in_layer: &HashSet<PathBuf>) -> io::Result<()> {
     Ok(())
 }
 
+/// Equal files give an equal archive, by whose digest the city recognises an image that it has pulled before.
 pub(super) fn pack(transfer: &Transfer) -> io::Result<()> {
     let file = File::create(&transfer.to)?;
     confine(&transfer.from, transfer.owner)?;
@@ -210,8 +211,11 @@ pub(super) fn pack(transfer: &Transfer) -> io::Result<()> {
     let mut budget = Budget::new(transfer.mib_max);
     let mut pending = vec![PathBuf::new()];
     while let Some(dir) = pending.pop() {
-        for entry in fs::read_dir(Path::new("/").join(&dir)).context(dir.display())? {
-            let entry = entry?;
+        let listed = fs::read_dir(Path::new("/").join(&dir)).context(dir.display())?;
+        let mut entries = listed.collect::<io::Result<Vec<_>>>()?;
+        entries.sort_by_cached_key(fs::DirEntry::file_name);
+
+        for entry in entries {
             let path = dir.join(entry.file_name());
             let metadata = entry.metadata()?;
             budget.charge(metadata.len())?;
@@ -228,7 +232,8 @@ pub(super) fn pack(transfer: &Transfer) -> io::Result<()> {
 fn append(archive: &mut Builder<impl io::Write>, path: &Path, metadata: &fs::Metadata) -> io::Result<()> {
     let mut header = Header::new_gnu();
     header.set_mode(metadata.mode() & 0o777);
-    header.set_mtime(metadata.mtime().max(0) as u64);
+    // Unpacking keeps only the times of files.
+    header.set_mtime(if metadata.is_file() { metadata.mtime().max(0) as u64 } else { 0 });
     header.set_uid(0);
     header.set_gid(0);
     header.set_size(0);

@@ -98,4 +98,6 @@ rm version
 cd ../..
 echo '{"imageLayoutVersion": "1.0.0"}' >oci-layout
 echo "${image%@*}@sha256:$digest" >image-reference
+# Without the time of the pull, the same image gives the same archive.
+touch -d @1 blobs/sha256/* index.json oci-layout image-reference
 echo "Pulled $(cat image-reference)"

@@ -63,12 +63,11 @@ fn with_copies(template: &Template) -> Vec<(ResourceId, ResourceId)> {
 /// The last release that was live with other code than the live one, or else with another upload of it, which a push has
 /// installed again.
 fn previous_package(state: &State, status: &AppStatus) -> Option<u64> {
-    let live = &status.releases.get(&status.live?)?.template;
-    let differs = |template: &Template| state.code_difference(template, live) >= CodeDifference::Program;
+    let live = status.releases.get(&status.live?)?;
     let were_live = || status.releases.iter().rev().filter(|(_, release)| release.phase.was_live());
     were_live()
-        .find(|(_, release)| differs(&release.template))
-        .or_else(|| were_live().find(|(_, release)| release.template.package != live.package))
+        .find(|(_, release)| state.code_difference(release, live) >= CodeDifference::Program)
+        .or_else(|| were_live().find(|(_, release)| release.template.package != live.template.package))
         .map(|(number, _)| *number)
 }
 

@@ -129,6 +129,7 @@ pub fn run(arguments: &[String]) -> Option<io::Result<()>> {
         server::export::GUARD_COMMAND => |config| server::export::guard(&serde_json::from_str(config)?),
         server::ganesha::COMMAND => |config| server::ganesha::run(&serde_json::from_str(config)?),
         server::portal::COMMAND => |config| server::portal::run(&serde_json::from_str(config)?),
+        server::sync::COMMAND => |config| server::sync::run(serde_json::from_str(config)?),
         server::tgtd::COMMAND => |config| server::tgtd::run(&serde_json::from_str(config)?),
         _ => return None,
     };

@@ -17,7 +17,7 @@ use super::{
     Files,
     filesystem::{EXPORTED, OWNER},
 };
-use crate::{LocalUse, Shares, tool};
+use crate::{LocalUse, Shares, own_command, tool};
 
 /// How to reach a share's file system on its server.
 #[derive(Debug, Clone)]
@@ -41,7 +41,7 @@ impl Shares {
         Local { server: files.local(), path, users: files.users(), owner: OWNER }
     }
 
-    /// Writes what the file system has cached to the volume. Does nothing if this node has not mounted it.
+    /// Writes what the file system has cached to the volume, and empties its journal. Does nothing if this node has not mounted it.
     pub async fn sync(&self, volume: ResourceId) -> io::Result<()> {
         let files = self.server_files(volume);
         let Some(server) = process::find(&files.ganesha()) else { return Ok(()) };
@@ -50,9 +50,10 @@ impl Shares {
         }
 
         // Sync in a child process: a thread that waits for a hung volume would keep `scpd` from exiting.
-        let mut sync = tokio::process::Command::new("sync");
-        sync.arg("--file-system").arg(format!("/proc/{}/root/share", server.as_raw_nonzero()));
-        scp_host::program::run(&mut sync).await.map(drop)
+        let mounted = format!("/proc/{}/root/share", server.as_raw_nonzero());
+        // Run the current executable, because a rollback may have installed a program without this command.
+        let command = own_command(Path::new("/proc/self/exe"), super::sync::COMMAND, &mounted)?;
+        scp_host::program::run(&mut tokio::process::Command::from(command)).await.map(drop)
     }
 }
 

@@ -7,6 +7,7 @@ pub mod iscsi;
 pub mod local;
 mod nbd;
 pub mod portal;
+pub mod sync;
 pub mod tgtd;
 
 use std::{

@@ -36,6 +36,7 @@ const TESTS: &[Test] = tests![
     servers::a_full_share_says_so_and_grows,
     servers::only_a_blank_volume_is_formatted,
     servers::a_copy_of_a_share_is_served_beside_it,
+    servers::a_synced_share_has_no_journal_to_replay,
     servers::an_export_that_ends_acknowledges_nothing,
     servers::a_damaged_block_fails_only_its_own_file,
     servers::a_damaged_directory_block_is_reported,

@@ -244,6 +244,20 @@ pub fn a_copy_of_a_share_is_served_beside_it(rig: &mut Rig) {
     assert!(!fs::read_to_string(mounts).unwrap().contains("fuse"));
 }
 
+pub fn a_synced_share_has_no_journal_to_replay(rig: &mut Rig) {
+    let server = rig.share(32);
+    let dir = rig.mount(0, server.volume);
+    fs::write(dir.join("file"), "before").unwrap();
+
+    // Ganesha may commit a record of its clients after the sync.
+    wait_until("the journal is empty", || {
+        rig.runtime.block_on(rig.nodes[0].sync(server.volume)).unwrap();
+        let header = Command::new("dumpe2fs").arg("-h").arg(image(server.volume)).output().unwrap().stdout;
+        let header = String::from_utf8(header).unwrap();
+        header.lines().any(|line| line.split_whitespace().eq(["Journal", "start:", "0"]))
+    });
+}
+
 pub fn an_export_that_ends_acknowledges_nothing(rig: &mut Rig) {
     let old = rig.share(32);
     let dir = rig.mount(0, old.volume);

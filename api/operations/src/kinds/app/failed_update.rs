@@ -1,22 +1,37 @@
-//! Starts the return of a [failed update](scp_model::app::update). The state has decided on it, so it needs no client.
+//! The return of a [failed update](scp_model::app::update). The state has decided on it, so it needs no client.
+//!
+//! ```text
+//! restore each stand-in's primary ─▶ publish ─┬─▶ copy its first replica ───────────────┬─▶ switch
+//!                                             └─▶ snapshot ─▶ revert ─▶ mount the share ─┘
+//! ```
+//! The application is down throughout, so the files return while the replicas are copied. If the databases then cannot follow,
+//! the share is reverted to that snapshot, which has the failed release's files.
 
 use std::{sync::Arc, time::Duration};
 
 use scp_api_core::{call::Call, run::Run, shared::Server};
-use scp_backend::requests::{GetDatabaseActivity, GetUnchangedSince, QUICK};
-use scp_client::v1::Problem;
+use scp_backend::{
+    Consistency,
+    requests::{GetDatabaseActivity, GetUnchangedSince, QUICK},
+};
+use scp_client::{problem::Code, v1::Problem};
 use scp_model::{
-    Actor, Kind, ResourceId, ResourceKey, Subject, Timestamp, app::update::AppUpdate, operation::Work,
+    Actor, Command, Kind, Name, ResourceId, ResourceKey, Subject, Text, Timestamp,
+    app::update::{AppUpdate, AppUpdatePhase},
+    database::MemberPhase,
+    operation::{OperationUpdate, Work, Workflow},
+    volume::snapshot::VolumeSnapshot,
 };
 use scp_state::{State, apps::AppRecord};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    point::Plan,
-    rollback::{AppRollbackSteps, WAIT_S},
+    point::{Plan, refused},
+    rollback::{AppRollbackSteps, WAIT_S, await_revert, begin_revert, wait},
 };
-use crate::{Prefer, Steps, texts, workflow};
+use crate::{Prefer, Steps, admission::revert::have_not_failed, restore::data::renew, texts, workflow};
 
+const PRIMARIES_POLL: Duration = Duration::from_millis(100);
 /// How long the sessions of a stopped release may take to end. A statement that outlives its client can still commit.
 const SESSIONS_END_WITHIN: Duration = Duration::from_secs(3);
 const SESSIONS_POLL: Duration = Duration::from_millis(100);
@@ -84,9 +99,145 @@ async fn size_mib(run: &Run, database: ResourceId) -> Option<u64> {
     Some(activity.map_or(spec.resources.disk_mib, |activity| activity.used_mib))
 }
 
+fn has_primary(state: &State, database: ResourceId) -> bool {
+    let status = state.storage.databases.get(&database);
+    let primary = status.and_then(|status| status.members.get(&status.primary?));
+    primary.is_some_and(|primary| primary.phase == MemberPhase::Serving)
+}
+
+fn takes_too_long(name: &Name) -> Problem {
+    Problem::new(Code::WrongState, texts::return_takes_too_long(name))
+}
+
 impl Plan {
+    /// Undoes a failed update. The state keeps the application from starting until this operation has ended.
+    pub(super) async fn undo_update(mut self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
+        let app = work.subject;
+        let name = &work.name;
+        let overdue = refused(name, "is stopped, but still has an instance or a task");
+        wait(run, WAIT_S, &move |state| !state.is_at_work(app), overdue).await?;
+        self.skip_unchanged_databases(run).await?;
+
+        // Once it is published, an earlier attempt may have returned the files.
+        if !run.record().is_some_and(|record| record.is_published) {
+            self.restore_primaries(run, work).await?;
+            run.update(OperationUpdate::Publish).await?;
+        }
+
+        self.returning_update(run, name)?;
+        let taken = self.save_files(run, name).await?;
+        self.revert_files(run, name, taken).await?;
+
+        match self.switch_databases(run, work).await {
+            Ok(()) => Ok(()),
+            Err(problem) => self.keep_data(run, name, &problem).await.and(Err(problem)),
+        }
+    }
+
+    /// Restores each database on one server. A failure leaves the application's data as it is.
+    async fn restore_primaries(&self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
+        self.check_writers(run, &work.name)?;
+        if let Some(switch) = self.pending_switch(&run.call.state) {
+            run.call
+                .state
+                .may_switch(&switch)
+                .map_err(|rejection| run.call.refused(None, None, rejection))?;
+        }
+
+        let patience = self.patience(run).await;
+        let restored = async {
+            self.create_databases(run, work).await?;
+            // Only the wait for the complete databases notices a refused restore.
+            tokio::select! {
+                outcome = self.await_databases(run, work) => outcome,
+                outcome = self.await_primaries(run) => outcome,
+            }
+        };
+        timeout(patience, restored).await.map_err(|_| takes_too_long(&work.name))??;
+
+        renew(run).await?;
+        self.check_writers(run, &work.name)
+    }
+
+    async fn await_primaries(&self, run: &Run) -> Result<(), Problem> {
+        loop {
+            let state = run.call.cluster().read(Consistency::Stale).await?.state;
+            if self.databases.iter().all(|(_, stand_in)| has_primary(&state, *stand_in)) {
+                return Ok(());
+            }
+            sleep(PRIMARIES_POLL).await;
+        }
+    }
+
+    /// Puts the restored databases in place, once each has the replica that its commits need.
+    async fn switch_databases(&self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
+        let Some(switch) = self.pending_switch(&run.call.state) else {
+            return self.returning_update(run, &work.name).map(drop);
+        };
+
+        let patience = self.patience(run).await;
+        let completed = timeout(patience, self.complete_databases(run, work)).await;
+        completed.map_err(|_| takes_too_long(&work.name))??;
+
+        // If others may have written to the returned files, those stay, and the databases have to follow.
+        if self.has_private_files(self.returning_update(run, &work.name)?) {
+            self.check_writers(run, &work.name)?;
+        }
+        run.commit(Command::SwitchData(Box::new(switch))).await
+    }
+
+    /// Gives the share the failed release's files again, because the databases have not returned.
+    async fn keep_data(&self, run: &mut Run, name: &Name, cause: &Problem) -> Result<(), Problem> {
+        renew(run).await?;
+        if self.pending_switch(&run.call.state).is_none() {
+            return Ok(());
+        }
+
+        let may_revert = self.returning_update(run, name).is_ok_and(|update| self.has_private_files(update));
+        if may_revert && let Some(share) = self.share {
+            let status = run.call.made(run.call.state.storage.volumes.get(&share))?;
+            let is_saved = |snapshot: &&VolumeSnapshot| snapshot.owner == self.owner() && snapshot.is_taken;
+            let saved = run.call.made(status.snapshots.iter().find(is_saved))?.id;
+
+            begin_revert(run, share, saved).await?;
+            await_revert(run, name, share).await?;
+            have_not_failed(&run.call.state, &[share])?;
+        }
+
+        // After these errors, the next attempt continues with the same stand-ins.
+        if matches!(cause.status, 502 | 503) { Ok(()) } else { self.abandon(run, None).await }
+    }
+
+    /// Fails if a restore in place has made another release live meanwhile.
+    fn returning_update(&self, run: &Run, name: &Name) -> Result<AppUpdate, Problem> {
+        let update = self.app(run)?.status.update_in(AppUpdatePhase::Returning);
+        update.ok_or_else(|| refused(name, "has got another release meanwhile"))
+    }
+
+    fn has_private_files(&self, update: AppUpdate) -> bool {
+        self.share.is_none() || update.may_return_files
+    }
+
+    /// Why a return could lose another client's writes. Those are lost only in a share or a database that is replaced.
+    fn endangered_writes(&self, update: AppUpdate, name: &Name) -> Option<Text> {
+        if !self.has_private_files(update) {
+            Some(texts::return_could_lose_files(name))
+        } else if !self.databases.is_empty() && !update.may_return {
+            Some(texts::return_could_lose_writes(name))
+        } else {
+            None
+        }
+    }
+
+    fn check_writers(&self, run: &Run, name: &Name) -> Result<(), Problem> {
+        match self.endangered_writes(self.returning_update(run, name)?, name) {
+            Some(why) => Err(Problem::new(Code::InUse, why)),
+            None => Ok(()),
+        }
+    }
+
     /// How much longer the application may be down for the restore of its databases. All attempts share that time.
-    pub(super) async fn patience(&self, run: &Run) -> Duration {
+    async fn patience(&self, run: &Run) -> Duration {
         let mut limit_s = WAIT_S;
         for &(database, _) in &self.databases {
             limit_s += size_mib(run, database).await.unwrap_or_default();
@@ -97,7 +248,7 @@ impl Plan {
 
     /// Leaves out the databases that the failed release has not written to. An attempt keeps those that an earlier one has
     /// begun to restore, and adds none once files may have returned.
-    pub(super) async fn skip_unchanged_databases(&mut self, run: &Run) -> Result<(), Problem> {
+    async fn skip_unchanged_databases(&mut self, run: &Run) -> Result<(), Problem> {
         let record = run.call.made(run.record())?;
         let subject = |id| Subject::Resource(ResourceKey { kind: Kind::Database, id });
 
@@ -110,5 +261,51 @@ impl Plan {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use scp_model::ImageId;
+
+    use super::*;
+
+    #[test]
+    fn a_return_is_refused_only_if_others_could_write_to_what_it_replaces() {
+        let id = ResourceId::from_u128(1);
+        let name = Name::new("shop").expect("it is a name");
+        let reached = AppUpdate {
+            release: 2,
+            share: Some(id),
+            snapshot: ImageId::from_u128(2),
+            at: Timestamp(1),
+            has_backups: true,
+            may_return: false,
+            may_return_files: false,
+            phase: AppUpdatePhase::Returning,
+            ended_at: Timestamp(2),
+        };
+        let mut plan = Plan {
+            app: id,
+            share: reached.share,
+            snapshot: reached.snapshot,
+            at: reached.at,
+            release: 1,
+            live: 2,
+            next: 2,
+            databases: Vec::new(),
+            keeps_names: true,
+            is_automatic: true,
+        };
+        let private_files = AppUpdate { may_return_files: true, ..reached };
+        assert!(plan.endangered_writes(reached, &name).is_some());
+        assert!(plan.endangered_writes(private_files, &name).is_none());
+
+        plan.share = None;
+        assert!(plan.endangered_writes(reached, &name).is_none());
+
+        plan.databases.push((id, id));
+        assert!(plan.endangered_writes(private_files, &name).is_some());
+        assert!(plan.endangered_writes(AppUpdate { may_return: true, ..private_files }, &name).is_none());
     }
 }

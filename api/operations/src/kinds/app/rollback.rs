@@ -4,9 +4,9 @@
 //! restore the databases as stand-ins ─▶ publish ─▶ stop ─▶ snapshot ─▶ revert the share ─▶ switch ─▶ new release ─▶ start
 //! ```
 //! The former databases and the new snapshot have the newer data, so a second rollback undoes the first. The return of a
-//! failed update has the same steps, without a stop, a new release and a start.
+//! [failed update](super::failed_update) uses the same steps, without a stop, a new release and a start.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use scp_api_core::{authorize::Action, resource::scope, run::Run, view::database::obstacle};
@@ -16,12 +16,9 @@ use scp_client::{
     v1::{self, Problem},
 };
 use scp_model::{
-    Actor, Command, Digest, ImageId, Kind, Name, Proposal, Report, RequestId, ResourceId, ResourceKey, Text,
+    Actor, Command, Digest, ImageId, Kind, Name, Proposal, Report, RequestId, ResourceId, ResourceKey,
     Timestamp, Unit,
-    app::{
-        App, Template,
-        update::{AppUpdate, AppUpdatePhase},
-    },
+    app::{App, Template},
     command::{CancelTask, ChangeResource, CreateResource, DeleteResource},
     database::{Database, Encryption, Restore},
     fact::ReportBatch,
@@ -36,7 +33,7 @@ use scp_model::{
 use scp_state::{State, apps::AppRecord};
 use scp_workflow::Host;
 use serde_json::Value;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::point::{Plan, next_number, refused};
@@ -57,7 +54,7 @@ pub(super) const WAIT_S: u64 = 600;
 const PLACEMENT_S: u64 = 15;
 
 impl Plan {
-    fn app<'a>(&self, run: &'a Run) -> Result<AppRecord<'a>, Problem> {
+    pub(super) fn app<'a>(&self, run: &'a Run) -> Result<AppRecord<'a>, Problem> {
         run.call.state.app(self.app).ok_or_else(|| Problem::not_found("app", &self.app.to_string()))
     }
 
@@ -94,7 +91,7 @@ impl Plan {
         })))
     }
 
-    async fn restore_databases(&self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
+    pub(super) async fn create_databases(&self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
         for &(of, id) in &self.databases {
             if run.call.state.spec_of::<Database>(id).is_none() {
                 let create = self.copy_database(run, of, id)?;
@@ -109,7 +106,11 @@ impl Plan {
             }
         }
 
-        // The databases are restored side by side.
+        Ok(())
+    }
+
+    /// Waits until the restored databases serve clients. They are restored side by side.
+    pub(super) async fn await_databases(&self, run: &Run, work: &Workflow) -> Result<(), Problem> {
         for &(_, id) in &self.databases {
             let host = Runner::new(run, work)?;
             let database = run.call.state.spec_of::<Database>(id);
@@ -117,6 +118,12 @@ impl Plan {
             scp_workflow::wait::database(&host, host.client().await?, &id.to_string()).await?;
         }
 
+        Ok(())
+    }
+
+    /// Waits until the restored databases can take the places of the present ones.
+    pub(super) async fn complete_databases(&self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
+        self.await_databases(run, work).await?;
         renew(run).await?;
         match self.pending_switch(&run.call.state) {
             Some(switch) => await_replicas(run, &switch).await,
@@ -171,7 +178,7 @@ impl Plan {
 
     /// Takes a snapshot of the current files before they are rolled back, unless an earlier attempt has.
     /// Returns its id if this attempt took it.
-    async fn save_files(&self, run: &mut Run, name: &Name) -> Result<Option<ImageId>, Problem> {
+    pub(super) async fn save_files(&self, run: &mut Run, name: &Name) -> Result<Option<ImageId>, Problem> {
         let Self { app, share, .. } = *self;
         let has_stopped = move |state: &State| {
             state.app(app).is_none_or(|app| app.status.instances.is_empty())
@@ -208,14 +215,14 @@ impl Plan {
         }
     }
 
-    fn owner(&self) -> SnapshotOwner {
+    pub(super) fn owner(&self) -> SnapshotOwner {
         SnapshotOwner::Release { app: self.app, live: self.live, next: self.next }
     }
 
     /// Abandons a rollback that has not changed the files yet, and restarts the live release. Removes this
     /// rollback's snapshot, which the next rollback or push would mistake for its own. Also deletes the
     /// restored databases, to free their names for the next rollback.
-    async fn abandon(&self, run: &mut Run, taken: Option<ImageId>) -> Result<(), Problem> {
+    pub(super) async fn abandon(&self, run: &mut Run, taken: Option<ImageId>) -> Result<(), Problem> {
         renew(run).await?;
         if let Some(share) = self.share {
             let status = run.call.made(run.call.state.storage.volumes.get(&share))?;
@@ -240,13 +247,15 @@ impl Plan {
         Ok(())
     }
 
-    async fn revert_files(&self, run: &mut Run, name: &Name, taken: Option<ImageId>) -> Result<(), Problem> {
+    /// Reverts the share to the restore point, or abandons the rollback.
+    pub(super) async fn revert_files(
+        &self,
+        run: &mut Run,
+        name: &Name,
+        taken: Option<ImageId>,
+    ) -> Result<(), Problem> {
         let Some(share) = self.share else { return Ok(()) };
-        let basis = run.call.find_resource(Kind::Volume, &share.to_string(), None)?.generation;
-        let volume = *run.call.made(run.call.state.spec_of::<Volume>(share))?;
-        let spec = Spec::Volume(Volume { image: Some(self.snapshot), ..volume });
-        let begun =
-            run.commit(Command::ChangeResource(Box::new(ChangeResource { id: share, basis, spec }))).await;
+        let begun = begin_revert(run, share, self.snapshot).await;
 
         // The revert is refused if a task has started since the snapshot. Abandon the rollback then, but only
         // if this attempt took the snapshot, which proves that the files have not been reverted yet.
@@ -255,9 +264,11 @@ impl Plan {
         }
         begun?;
 
-        let is_reverted = move |state: &State| !state.is_reverting(share);
-        let overdue = refused(name, "is stopped, and the revert of its share does not end");
-        wait(run, WAIT_S + volume.size_mib, &is_reverted, overdue).await
+        await_revert(run, name, share).await?;
+        match have_not_failed(&run.call.state, &[share]) {
+            Ok(()) => Ok(()),
+            Err(problem) => self.abandon(run, taken).await.and(Err(problem)),
+        }
     }
 
     /// Sets the present files and databases aside, and puts those of the restore point in their place.
@@ -273,68 +284,24 @@ impl Plan {
         }
 
         self.revert_files(run, name, taken).await?;
-        if let Err(problem) = have_not_failed(&run.call.state, self.share.as_slice()) {
-            return self.abandon(run, taken).await.and(Err(problem));
-        }
-
         match switch {
             Some(switch) => run.commit(switch).await,
             None => Ok(()),
         }
     }
+}
 
-    /// Why a return could lose another client's writes. Those are lost only in a share or a database that is replaced.
-    fn endangered_writes(&self, update: AppUpdate, name: &Name) -> Option<Text> {
-        if self.share.is_some() && !update.may_return_files {
-            Some(texts::return_could_lose_files(name))
-        } else if !self.databases.is_empty() && !update.may_return {
-            Some(texts::return_could_lose_writes(name))
-        } else {
-            None
-        }
-    }
+pub(super) async fn begin_revert(run: &mut Run, share: ResourceId, snapshot: ImageId) -> Result<(), Problem> {
+    let basis = run.call.find_resource(Kind::Volume, &share.to_string(), None)?.generation;
+    let volume = *run.call.made(run.call.state.spec_of::<Volume>(share))?;
+    let spec = Spec::Volume(Volume { image: Some(snapshot), ..volume });
+    run.commit(Command::ChangeResource(Box::new(ChangeResource { id: share, basis, spec }))).await
+}
 
-    fn check_writers(&self, run: &Run, name: &Name) -> Result<(), Problem> {
-        let update = self.app(run)?.status.update_in(AppUpdatePhase::Returning);
-        match update.and_then(|update| self.endangered_writes(update, name)) {
-            Some(why) => Err(Problem::new(Code::InUse, why)),
-            None => Ok(()),
-        }
-    }
-
-    /// Undoes a failed update. The state keeps the application from starting until this operation has ended.
-    async fn undo_update(mut self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
-        let app = work.subject;
-        let overdue = refused(&work.name, "is stopped, but still has an instance or a task");
-        wait(run, WAIT_S, &move |state| !state.is_at_work(app), overdue).await?;
-        self.skip_unchanged_databases(run).await?;
-
-        let is_published = run.record().is_some_and(|record| record.is_published);
-        if !is_published {
-            self.check_writers(run, &work.name)?;
-        }
-        if let Some(switch) = self.pending_switch(&run.call.state) {
-            run.call
-                .state
-                .may_switch(&switch)
-                .map_err(|rejection| run.call.refused(None, None, rejection))?;
-        }
-
-        // Once the files may have returned, the databases have to follow.
-        let patience = if is_published { Duration::MAX } else { self.patience(run).await };
-        let overdue = Problem::new(Code::WrongState, texts::return_takes_too_long(&work.name));
-        timeout(patience, self.restore_databases(run, work)).await.unwrap_or(Err(overdue))?;
-
-        // A restore in place may have made another release live meanwhile.
-        if !self.app(run)?.status.is_returning() {
-            return Err(refused(&work.name, "has got another release meanwhile"));
-        }
-        if !is_published {
-            self.check_writers(run, &work.name)?;
-        }
-        run.update(OperationUpdate::Publish).await?;
-        self.replace_data(run, &work.name).await
-    }
+pub(super) async fn await_revert(run: &mut Run, name: &Name, share: ResourceId) -> Result<(), Problem> {
+    let size_mib = run.call.made(run.call.state.spec_of::<Volume>(share))?.size_mib;
+    let overdue = refused(name, "is stopped, and the revert of its share does not end");
+    wait(run, WAIT_S + size_mib, &move |state| !state.is_reverting(share), overdue).await
 }
 
 /// A new database that starts from the backups of `of`, whose spec is `source`, as they were at `at`.
@@ -409,7 +376,8 @@ impl Steps for AppRollbackSteps {
         let has_release =
             run.record().is_some_and(|record| record.is_published) && next_number(plan.app(run)?) > plan.next;
         if !has_release {
-            plan.restore_databases(run, work).await?;
+            plan.create_databases(run, work).await?;
+            plan.complete_databases(run, work).await?;
             // Do a dry run first, so that any refusal comes while the application is still running.
             run.call.step().try_out(plan.change(run, Power::Stopped, Some(plan.template(run)?))?)?;
             run.update(OperationUpdate::Publish).await?;
@@ -460,48 +428,4 @@ async fn discard_snapshots(
     }
 
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_return_is_refused_only_if_others_could_write_to_what_it_replaces() {
-        let id = ResourceId::from_u128(1);
-        let name = Name::new("shop").expect("it is a name");
-        let reached = AppUpdate {
-            release: 2,
-            share: Some(id),
-            snapshot: ImageId::from_u128(2),
-            at: Timestamp(1),
-            has_backups: true,
-            may_return: false,
-            may_return_files: false,
-            phase: AppUpdatePhase::Returning,
-            ended_at: Timestamp(2),
-        };
-        let mut plan = Plan {
-            app: id,
-            share: reached.share,
-            snapshot: reached.snapshot,
-            at: reached.at,
-            release: 1,
-            live: 2,
-            next: 2,
-            databases: Vec::new(),
-            keeps_names: true,
-            is_automatic: true,
-        };
-        let private_files = AppUpdate { may_return_files: true, ..reached };
-        assert!(plan.endangered_writes(reached, &name).is_some());
-        assert!(plan.endangered_writes(private_files, &name).is_none());
-
-        plan.share = None;
-        assert!(plan.endangered_writes(reached, &name).is_none());
-
-        plan.databases.push((id, id));
-        assert!(plan.endangered_writes(private_files, &name).is_some());
-        assert!(plan.endangered_writes(AppUpdate { may_return: true, ..private_files }, &name).is_none());
-    }
 }

@@ -134,6 +134,11 @@ async fn a_build_pulls_an_image_which_then_needs_no_registry() {
         }
     }
 
+    let pull = start_pull(&node, &app).await;
+    let again = built(&node, &app, &pull).await;
+    let archive = |web: &App| std::fs::read(&web.inputs.code).unwrap();
+    assert!(archive(&again) == archive(&releases[1].0), "the same image gives the same archive");
+
     drop(registry);
     for (web, text, digest) in releases {
         node.start(&web).await;

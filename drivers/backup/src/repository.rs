@@ -1,11 +1,11 @@
-//! The folder of a schedule: a restic repository that the user's passphrase also opens. This module has its keys and retention.
+//! The folder of a schedule: a restic repository that the user's passphrase also opens. This module has its keys and tags.
 //!
-//! The [`engine`] saves and reads its backups. Those of releases up to 0.3 are one file, `NAME.img`, and count only without the
-//! tag *unfinished*. Both kinds have the same tags, and expire together.
+//! The [`engine`] runs restic on it, as on a target. Backups of releases up to 0.3 are one file, `NAME.img`, and count only without
+//! the tag *unfinished*. Both kinds have the same tags, and expire together.
 //!
 //! # Guarantees
 //! Nothing checks or repairs a folder, and restic reuses the data of earlier backups. Each backup is therefore read back, and is
-//! forgotten if that fails.
+//! forgotten if that fails. Listing and pruning bypass restic's cache, which would hide damaged metadata.
 
 mod dump;
 mod volumes;
@@ -13,7 +13,6 @@ mod volumes;
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    process::{Output, Stdio},
 };
 
 use data_encoding::BASE64URL_NOPAD;
@@ -22,31 +21,23 @@ use scp_model::{
     backup::schedule::{BackupSet, Every, SavedVolume},
     vm::snapshot::SnapshotConsistency,
 };
-use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
-use tokio::{
-    io::AsyncWriteExt,
-    process::{Child, Command},
-    sync::oneshot,
-};
+use tokio::sync::oneshot;
 
 use super::keys::{self, Hint};
-pub use crate::restic::Progress;
 use crate::{
-    engine,
-    restic::{self, Priority, Stalled},
+    engine::{self, Snapshot, Workspace},
+    restic::{self, Stalled},
 };
 
 /// Name of the repository within the folder that an administrator named.
 const NAME: &str = "scp-backups";
 const UNFINISHED: &str = "unfinished";
 /// The tag with the application that a volume belongs to. Its JSON is encoded, because restic splits tags at commas.
-const APP_TAG: &str = "app:";
+const APP_TAG: &str = "app";
 const FULL: &str = "the disk of the folder is full";
 const WRONG_PASSPHRASE: &str =
     "there are backups in that folder already, and the passphrase does not open them";
-/// Maximum length of the program output that is quoted.
-const WORDS_MAX: usize = 400;
 
 /// Why an operation on a folder failed.
 #[derive(Debug, thiserror::Error)]
@@ -54,13 +45,16 @@ pub enum FolderError {
     /// Another server has exclusive use of the folder.
     #[error("another server is busy with the backups in that folder")]
     Busy,
+    /// The folder does not answer, so further commands would only wait as well.
+    #[error("{0}")]
+    Hung(String),
     #[error("{0}")]
     Failed(String),
 }
 
 impl From<Stalled> for FolderError {
     fn from(stalled: Stalled) -> Self {
-        failed(stalled)
+        Self::Hung(stalled.to_string())
     }
 }
 
@@ -68,7 +62,9 @@ impl From<engine::Error> for FolderError {
     fn from(error: engine::Error) -> Self {
         match error {
             engine::Error::Busy(_) => Self::Busy,
+            engine::Error::Unreachable(_) => Self::Hung(error.to_string()),
             engine::Error::Full(_) => failed(FULL),
+            engine::Error::WrongPassword => failed(WRONG_PASSPHRASE),
             _ => failed(error),
         }
     }
@@ -105,17 +101,21 @@ pub async fn inspect(folder: &str) -> Option<Option<Digest>> {
 }
 
 /// Creates the repository if there is none yet, and adds the key unless the repository has it.
-pub async fn open(folder: &str, passphrase: &str, key: &str) -> Result<Digest> {
+pub async fn open(folder: &str, passphrase: &str, key: &str, workspace: &Workspace) -> Result<Digest> {
     let existing = inspect(folder).await.ok_or_else(|| failed(format!("{folder} is no folder")))?;
-    let with_passphrase = Repository::new(folder, passphrase).await;
-    if with_passphrase.hint == Hint::WrongPassword {
-        return Err(failed(WRONG_PASSPHRASE));
-    }
+    let with_passphrase = Repository::new(folder, passphrase, workspace).await?.uncached();
 
-    let command: &[&str] = if existing.is_none() { &["init"] } else { &["cat", "config", "--no-lock"] };
-    with_passphrase.run(command).await?;
-
-    if existing.is_none() || !Repository::new(folder, key).await.opens().await {
+    let has_key = if existing.is_none() {
+        with_passphrase.create().await?;
+        false
+    } else {
+        with_passphrase.check_password().await?;
+        match Repository::new(folder, key, workspace).await {
+            Ok(with_key) => with_key.engine.check_password().await.is_ok(),
+            Err(_) => false,
+        }
+    };
+    if !has_key {
         with_passphrase.add_key(key).await?;
     }
 
@@ -126,178 +126,101 @@ pub async fn open(folder: &str, passphrase: &str, key: &str) -> Result<Digest> {
 /// A repository that this server can access.
 #[derive(Clone)]
 pub struct Repository {
-    folder: String,
     place: PathBuf,
-    key: String,
-    hint: Hint,
-    progress: Progress,
-}
-
-#[derive(Deserialize)]
-struct Snapshot {
-    id: String,
-    #[serde(deserialize_with = "restic::timestamp")]
-    time: Timestamp,
-    paths: Vec<String>,
-    #[serde(default)]
-    tags: Vec<String>,
-}
-
-impl Snapshot {
-    /// The rest of the first tag that starts with `prefix`.
-    fn tag(&self, prefix: &str) -> Option<&str> {
-        self.tags.iter().find_map(|tag| tag.strip_prefix(prefix))
-    }
-
-    fn has_tag(&self, wanted: &str) -> bool {
-        self.tags.iter().any(|tag| tag == wanted)
-    }
-
-    /// The volume's name if the backup is a single file `NAME.img`, as in releases up to 0.3.
-    fn image_name(&self) -> Option<&str> {
-        self.paths.first()?.trim_start_matches('/').strip_suffix(".img")
-    }
+    engine: engine::Repository,
 }
 
 impl Repository {
-    pub async fn new(folder: &str, key: &str) -> Self {
+    pub async fn new(folder: &str, key: &str, workspace: &Workspace) -> Result<Self> {
         let place = place(folder);
-        let progress = Progress::default();
-
-        // Ignore errors: if the backup folder is unreadable, the first restic command reports that.
-        let hint = progress.watch(None, keys::hint(&place, key)).await.ok().and_then(io::Result::ok);
-        Self {
-            folder: folder.to_owned(),
-            place,
-            key: key.to_owned(),
-            hint: hint.unwrap_or(Hint::Unnecessary),
-            progress,
-        }
+        let hint = match restic::watch(None, keys::hint(&place, key)).await? {
+            Ok(Hint::Key(id)) => Some(id),
+            Ok(Hint::WrongPassword) => return Err(failed(WRONG_PASSPHRASE)),
+            // If the folder is unreadable, the first restic command reports that.
+            Ok(Hint::Unnecessary) | Err(_) => None,
+        };
+        Ok(Self { place, engine: engine::Repository::in_folder(folder, NAME, key, hint, workspace) })
     }
 
-    async fn opens(&self) -> bool {
-        self.hint != Hint::WrongPassword && self.run(&["cat", "config", "--no-lock"]).await.is_ok()
+    pub fn engine(&self) -> &engine::Repository {
+        &self.engine
     }
 
-    async fn add_key(&self, key: &str) -> Result<()> {
-        let mut add = self.command(Priority::Normal, &["key", "add", "--new-password-file", "/dev/stdin"]);
-        add.stdin(Stdio::piped());
-        let mut child = restic::spawn(add).map_err(unstartable)?;
-        let mut input = child.stdin.take().expect("its input is a pipe");
-        input.write_all(format!("{key}\n").as_bytes()).await.map_err(failed)?;
-        drop(input);
-        self.finish(child).await.map(drop)
+    fn uncached(&self) -> engine::Repository {
+        self.engine.without_cache()
     }
 
-    fn command(&self, priority: Priority, arguments: &[&str]) -> Command {
-        let mut command = restic::command(priority, &[], &self.key);
-        command.args(["--no-cache", "--repo"]).arg(&self.place);
-        if let Hint::Key(key) = &self.hint {
-            command.args(["--key-hint", key]);
-        }
-        command.args(arguments);
-        command
+    /// The readable snapshots, oldest first.
+    async fn snapshots(&self) -> Result<Vec<Snapshot>> {
+        Ok(self.uncached().snapshots().await?.snapshots)
     }
 
-    /// Runs a command that reads or writes metadata only.
-    async fn run(&self, arguments: &[&str]) -> Result<String> {
-        let child = restic::spawn(self.command(Priority::Normal, arguments)).map_err(unstartable)?;
-        self.finish(child).await
-    }
-
-    /// Returns restic's output. A restic that makes no progress is killed.
-    async fn finish(&self, child: Child) -> Result<String> {
-        let output = self.progress.watch(child.id(), child.wait_with_output()).await?.map_err(failed)?;
-        stdout_or_error(output)
-    }
-
-    /// Removes the locks of processes that have exited.
-    pub async fn unlock(&self) -> Result<()> {
-        self.run(&["unlock"]).await.map(drop)
-    }
-
-    async fn snapshots(&self, tags: Option<&str>) -> Result<Vec<Snapshot>> {
-        let tags: Vec<&str> = tags.into_iter().flat_map(|tags| ["--tag", tags]).collect();
-        let json = self.run(&[&["snapshots", "--json", "--no-lock"], &tags[..]].concat()).await?;
-        // restic prints `null` instead of an empty list if there are no snapshots.
-        serde_json::from_str::<Option<Vec<Snapshot>>>(&json).map(Option::unwrap_or_default).map_err(failed)
+    /// The snapshots that have all of these tags, oldest first. Fails if any snapshot is unreadable, since it may have them.
+    async fn all_with(&self, tags: &[String]) -> Result<Vec<Snapshot>> {
+        let mut snapshots = self.uncached().snapshots().await?.all()?;
+        snapshots.retain(|snapshot| tags.iter().all(|tag| snapshot.has_tag(tag)));
+        Ok(snapshots)
     }
 
     /// Backups that can be restored.
     pub async fn list(&self) -> Result<Vec<SavedVolume>> {
-        Ok(self.snapshots(None).await?.iter().filter_map(saved).collect())
+        Ok(self.snapshots().await?.iter().filter_map(saved).collect())
     }
 
-    /// Forgets a volume's backups that are older than the schedule retains, and unfinished ones. `gone` is
-    /// the current time if the volume no longer exists; its last backups then expire too. Returns the number
-    /// of remaining backups.
-    pub async fn forget(
-        &self,
-        schedule: ResourceId,
-        volume: ResourceId,
-        every: Every,
-        keep: u16,
-        gone: Option<Timestamp>,
-    ) -> Result<usize> {
-        let tags = format!("schedule:{schedule},volume:{volume}");
-        let begun = self.snapshots(Some(&format!("{tags},{UNFINISHED}"))).await?;
-        self.forget_these(&begun).await?;
+    /// Forgets a volume's backups that the schedule no longer retains, and unfinished ones. Returns the number of
+    /// remaining backups.
+    pub async fn forget(&self, schedule: ResourceId, volume: ResourceId, expiry: Expiry) -> Result<usize> {
+        let own = self.all_with(&[format!("schedule:{schedule}"), format!("volume:{volume}")]).await?;
+        let (unfinished, finished): (Vec<_>, Vec<_>) =
+            own.into_iter().partition(|snapshot| snapshot.has_tag(UNFINISHED));
 
-        if let Some(now) = gone {
-            let kept_ms = u64::from(keep) * u64::from(every.minutes()) * 60_000;
-            let snapshots = self.snapshots(Some(&tags)).await?;
-            let (old, left): (Vec<_>, Vec<_>) =
-                snapshots.into_iter().partition(|snapshot| now.since_ms(snapshot.time) > kept_ms);
-            self.forget_these(&old).await?;
-            return Ok(left.len());
-        }
-
-        let keep_text = keep.to_string();
-        let (keep_option, recent) = match every {
-            Every::Hour => ("--keep-hourly", "1h"),
-            Every::Day => ("--keep-daily", "1d"),
-            Every::Week => ("--keep-weekly", "7d"),
+        let Expiry { every, keep, now, is_by_age } = expiry;
+        let times: Vec<Timestamp> = finished.iter().map(|snapshot| snapshot.time).collect();
+        let retained = if is_by_age {
+            let kept_ms = u64::from(keep) * every.ms();
+            (0..times.len()).filter(|index| now.since_ms(times[*index]) <= kept_ms).collect()
+        } else {
+            every.retained(keep, &times, now)
         };
 
-        // Keep all recent backups, so that an unscheduled backup stays for a while beside the scheduled one
-        // of the same day.
-        let rule = [keep_option, &keep_text, "--keep-within", recent];
-        self.run(&[&["forget", "--group-by", "", "--tag", &tags], &rule[..]].concat()).await?;
-        Ok(self.snapshots(Some(&tags)).await?.len())
-    }
-
-    async fn forget_these(&self, snapshots: &[Snapshot]) -> Result<()> {
-        if snapshots.is_empty() {
-            return Ok(());
+        let mut expired: Vec<Digest> = unfinished.iter().map(|snapshot| snapshot.id).collect();
+        for (index, snapshot) in finished.iter().enumerate() {
+            if !retained.contains(&index) {
+                expired.push(snapshot.id);
+            }
         }
-        let ids: Vec<&str> = snapshots.iter().map(|snapshot| snapshot.id.as_str()).collect();
-        self.run(&[&["forget"], &ids[..]].concat()).await.map(drop)
+
+        self.uncached().forget(&expired).await?;
+        Ok(retained.len())
     }
 
     /// Frees the data that no backup needs.
     pub async fn prune(&self) -> Result<()> {
-        let child = restic::spawn(self.command(Priority::Background, &["prune"])).map_err(unstartable)?;
-        self.finish(child).await.map(drop)
+        Ok(self.uncached().prune().await?)
     }
 
     /// Removes all backups of a project, and every block that only they had.
     pub async fn erase(&self, project: ProjectId) -> Result<()> {
-        // Maximum number of ids per restic call, because each id is a command-line argument.
-        const IDS_MAX: usize = 1000;
+        let tags = [format!("project:{project}")];
+        let ids: Vec<Digest> = self.all_with(&tags).await?.iter().map(|snapshot| snapshot.id).collect();
+        self.uncached().forget(&ids).await?;
+        self.uncached().prune_completely().await?;
 
-        let tag = format!("project:{project}");
-        for snapshots in self.snapshots(Some(&tag)).await?.chunks(IDS_MAX) {
-            self.forget_these(snapshots).await?;
-        }
-
-        // Set `--max-unused`, because by default restic leaves some unused blocks in packs that are still
-        // needed.
-        self.run(&["prune", "--max-unused", "0"]).await?;
-        match self.snapshots(Some(&tag)).await?.len() {
+        match self.all_with(&tags).await?.len() {
             0 => Ok(()),
             left => Err(failed(format!("{left} backups are still in the folder"))),
         }
     }
+}
+
+/// Selects the backups of a volume that expire.
+#[derive(Clone, Copy)]
+pub struct Expiry {
+    pub every: Every,
+    pub keep: u16,
+    pub now: Timestamp,
+    /// Set for a deleted volume, whose backups no later ones displace.
+    pub is_by_age: bool,
 }
 
 /// The error of a restore. It wraps a [`FolderError`], by which callers distinguish it from a broken upload.
@@ -321,15 +244,15 @@ fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
         return None;
     }
 
-    let name = snapshot.tag("name:").or_else(|| snapshot.image_name())?;
+    let name = snapshot.tag("name").or(snapshot.image_name.as_deref())?;
     let app_json = snapshot.tag(APP_TAG).and_then(|text| BASE64URL_NOPAD.decode(text.as_bytes()).ok());
     Some(SavedVolume {
-        id: snapshot.id.parse().ok()?,
-        volume: snapshot.tag("volume:")?.parse().ok()?,
-        project: snapshot.tag("project:")?.parse().ok()?,
+        id: snapshot.id,
+        volume: snapshot.tag("volume")?.parse().ok()?,
+        project: snapshot.tag("project")?.parse().ok()?,
         name: Name::new(name).ok()?,
         at: snapshot.time,
-        size_bytes: snapshot.tag("bytes:")?.parse().ok()?,
+        size_bytes: snapshot.tag("bytes")?.parse().ok()?,
         boots: snapshot.has_tag("boots"),
         set: backup_set(snapshot),
         last_app: app_json.and_then(|json| serde_json::from_slice(&json).ok()),
@@ -342,42 +265,10 @@ fn backup_set(snapshot: &Snapshot) -> Option<BackupSet> {
             .into_iter()
             .find(|consistency| snapshot.has_tag(consistency_tag(*consistency)))?;
     Some(BackupSet {
-        vm: snapshot.tag("vm:")?.parse().ok()?,
+        vm: snapshot.tag("vm")?.parse().ok()?,
         consistency,
-        disks: snapshot.tag("disks:")?.parse().ok()?,
+        disks: snapshot.tag("disks")?.parse().ok()?,
     })
-}
-
-fn stdout_or_error(output: Output) -> Result<String> {
-    if !output.status.success() {
-        return Err(error_from_stderr(&String::from_utf8_lossy(&output.stderr)));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-fn unstartable(error: io::Error) -> FolderError {
-    failed(format!("restic cannot be started: {error}"))
-}
-
-fn error_from_stderr(why: &str) -> FolderError {
-    if why.contains("already locked") {
-        FolderError::Busy
-    } else if why.contains("failed to execute restic") || why.contains("restic: No such file") {
-        failed("restic is missing on that server; install it there: apt-get install restic")
-    } else if why.contains("wrong password") {
-        failed(WRONG_PASSPHRASE)
-    } else if why.contains("no space left") {
-        failed(FULL)
-    } else {
-        failed(last_words(why))
-    }
-}
-
-/// A program's last message, which is the error that stopped it.
-fn last_words(why: &str) -> String {
-    let mut lines = why.lines().map(str::trim).filter(|line| !line.is_empty());
-    let words = lines.next_back().unwrap_or("restic failed without a word");
-    words.chars().take(WORDS_MAX).collect()
 }
 
 #[cfg(test)]

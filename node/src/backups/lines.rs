@@ -170,7 +170,12 @@ mod tests {
         let chosen = choose(&cities, Some(CityId::from_u128(2))).expect("it exists").expect("it is chosen");
         let includes = |number: u128, at: u64| {
             let tags = vec![format!("city:{}", CityId::from_u128(number))];
-            chosen.includes(&Snapshot { id: scp_model::Digest([0; 32]), time: Timestamp(at), tags })
+            chosen.includes(&Snapshot {
+                id: scp_model::Digest([0; 32]),
+                time: Timestamp(at),
+                tags,
+                image_name: None,
+            })
         };
 
         assert!(includes(1, 10) && includes(2, 40) && !includes(1, 30) && !includes(3, 10));

@@ -94,11 +94,6 @@ impl NodeService {
         self.parts.load().as_ref()?.custody.clone()
     }
 
-    /// The project keys that this node has.
-    pub fn keyring(&self) -> scp_host::keys::Keyring {
-        self.parts.load().as_ref().map(|parts| parts.keyring()).unwrap_or_default()
-    }
-
     /// Starts serving requests for files from backups.
     pub fn start_serving_files(&self, reader: FileReader) {
         self.files.store(Some(Arc::new(reader)));
@@ -226,10 +221,6 @@ impl Service for NodeService {
 }
 
 impl Parts {
-    fn keyring(&self) -> scp_host::keys::Keyring {
-        self.admitter.proposer.keyring()
-    }
-
     fn custody(&self) -> Result<&Arc<Custody>, Refusal> {
         self.custody.as_ref().ok_or_else(|| not_found("this server holds no keys"))
     }
@@ -320,9 +311,11 @@ impl Parts {
             PeerRequest::InspectFolder(request) => {
                 request.reply(&folders::inspect_here(&request.folder).await)
             }
-            PeerRequest::PrepareFolder(request) => request.reply(&folders::prepare_here(&request).await),
+            PeerRequest::PrepareFolder(request) => {
+                request.reply(&folders::prepare_here(&*self.backups()?, &request).await)
+            }
             PeerRequest::ListBackups(request) => {
-                request.reply(&folders::list_here(&state(), &self.keyring(), request.schedule).await?)
+                request.reply(&folders::list_here(&*self.backups()?, request.schedule).await?)
             }
         };
 

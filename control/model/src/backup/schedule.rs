@@ -65,7 +65,7 @@ impl Every {
         }
     }
 
-    const fn ms(self) -> u64 {
+    pub const fn ms(self) -> u64 {
         self.minutes() as u64 * MINUTE_MS
     }
 }

@@ -61,6 +61,15 @@ impl Repository {
         self.run(Effort::Bulk, &["prune", "--quiet", "--max-repack-size=0"]).await.map(drop)
     }
 
+    /// Prunes every unused block. By default restic leaves some in packs that are still needed.
+    pub(crate) async fn prune_completely(&self) -> Result<()> {
+        let exit = self.run(Effort::Bulk, &["prune", "--quiet", "--max-unused=0"]).await?;
+        match skipped_file(&exit) {
+            Some(why) => Err(Error::from_messages(&why)),
+            None => Ok(()),
+        }
+    }
+
     /// Checks the repository's structure, and reads the day's part of a monthly share of its data. It
     /// takes no lock, so that backups continue; a concurrent forget or prune can therefore appear as damage.
     pub async fn check(&self, day: u64, monthly_percent: u8) -> Result<Option<Damage>> {
@@ -204,11 +213,8 @@ impl Repository {
         let ids: Vec<Digest> = snapshots.iter().map(|snapshot| snapshot.id).collect();
         self.forget(&ids).await?;
 
-        match self.run(Effort::Bulk, &["prune", "--quiet", "--max-unused=0"]).await {
-            Ok(exit) => match skipped_file(&exit) {
-                Some(why) => return Err(Error::from_messages(&why)),
-                None => self.remove_quarantined().await?,
-            },
+        match self.prune_completely().await {
+            Ok(()) => self.remove_quarantined().await?,
             // A missing repository has nothing to erase. If the whole target is missing instead, listing the
             // snapshots below fails.
             Err(Error::Missing) => {}

@@ -19,7 +19,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Access, Error, Result, error::lost_pack};
-use crate::restic::{self, Progress};
+use crate::restic;
 
 /// Timeout for commands that transfer a few bytes. restic 0.18 would retry for 15 minutes.
 pub(super) const QUICK_TIMEOUT: Duration = Duration::from_secs(90);
@@ -66,9 +66,8 @@ impl Process {
 
     /// Waits for restic as long as it makes progress. Call it at most once.
     pub(super) async fn finish(&mut self) -> Result<Exit> {
-        let progress = Progress::default();
         let pid = self.child.id();
-        let exit = progress.watch(pid, self.wait()).await;
+        let exit = restic::watch(pid, self.wait()).await;
         Ok(exit.map_err(|_| self.give_up())??)
     }
 

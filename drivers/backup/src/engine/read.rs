@@ -33,7 +33,7 @@ use super::{
     manifest::{MANIFEST, segment_path},
     process::Process,
 };
-use crate::restic::{Priority, Progress};
+use crate::restic::{self, Priority};
 
 /// Command that creates a mount namespace. The server's unmounts propagate into it, so that it keeps no disk
 /// busy.
@@ -94,7 +94,7 @@ impl Mount {
         let mut process = Process::start(command, &repository.target.access)?;
         let pid = process.child.id().expect("the process was not awaited");
         let output = process.child.stdout.as_mut().expect("standard output is a pipe");
-        let is_mounted = Progress::default().watch(Some(pid), announces_mount(output)).await;
+        let is_mounted = restic::watch(Some(pid), announces_mount(output)).await;
         if !is_mounted.map_err(|_| process.give_up())?? {
             return Err(Error::from_messages(&process.finish().await?.messages));
         }
@@ -111,10 +111,9 @@ impl Mount {
     {
         let root = self.snapshots.join(snapshot.to_string());
         let task = spawn_blocking(move || work(root));
-        let progress = Progress::default();
         let misses_pack = lock(&self.process).misses_pack();
         let joined = tokio::select! {
-            joined = progress.watch(Some(self.pid), task) => joined,
+            joined = restic::watch(Some(self.pid), task) => joined,
             why = misses_pack => {
                 let _ = lock(&self.process).child.start_kill();
                 return Ok(Err(io::Error::other(why)));

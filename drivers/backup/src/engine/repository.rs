@@ -8,7 +8,7 @@ use tokio::process::Command;
 
 use super::{
     Access, Error, Result, Target, Workspace,
-    access::Backend,
+    access::{Backend, MemoryFile},
     error::{detail, lost_pack, refused_lock},
     folder,
     process::{Exit, Process, QUICK_TIMEOUT},
@@ -37,6 +37,7 @@ pub struct Repository {
     pub(super) password: String,
     /// The id of the restic key that the password opens, so that restic need not try all keys.
     pub(super) key_hint: Option<String>,
+    pub(super) uses_cache: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -47,12 +48,19 @@ pub struct Snapshot {
     pub time: Timestamp,
     #[serde(default)]
     pub tags: Vec<String>,
+    /// The volume's name if the snapshot is a single file `NAME.img`, as schedules wrote up to release 0.3.
+    #[serde(default, rename = "paths", deserialize_with = "image_name")]
+    pub image_name: Option<String>,
 }
 
 impl Snapshot {
     /// The value of the tag `KEY:VALUE`.
     pub fn tag(&self, key: &str) -> Option<&str> {
         self.tags.iter().find_map(|tag| tag.strip_prefix(key)?.strip_prefix(':'))
+    }
+
+    pub(crate) fn has_tag(&self, wanted: &str) -> bool {
+        self.tags.iter().any(|tag| tag == wanted)
     }
 }
 
@@ -103,7 +111,7 @@ pub(super) enum Intent {
 }
 
 impl Repository {
-    /// Refers to an existing repository in a folder that is not a backup target, for saving and reading only.
+    /// Refers to the repository in a schedule's folder, which is not a backup target.
     /// A save never creates the repository, because the placeholder target id matches no location.
     pub(crate) fn in_folder(
         folder: &str,
@@ -115,6 +123,11 @@ impl Repository {
         let target =
             Target::new(Access::with(Backend::Folder(folder.to_owned()), workspace), Digest::default());
         Self { path: path.to_owned(), key_hint, ..target.city(password) }
+    }
+
+    /// The same repository, whose commands read all metadata from the target, and so notice its damage.
+    pub(crate) fn without_cache(&self) -> Self {
+        Self { uses_cache: false, ..self.clone() }
     }
 
     pub fn name(&self) -> RepositoryName {
@@ -130,7 +143,7 @@ impl Repository {
         }
     }
 
-    pub(super) fn command(&self, priority: Priority, wrapper: &[&str], arguments: &[&str]) -> Command {
+    pub(crate) fn command(&self, priority: Priority, wrapper: &[&str], arguments: &[&str]) -> Command {
         let pin: &[&str] = match &*self.target.access.backend {
             Backend::Folder(_) => &["setpriv", "--pdeathsig", "KILL", "sh", "-c", PIN_FOLDER, "sh"],
             Backend::Sftp(_) | Backend::S3 { .. } | Backend::Rest { .. } => &[],
@@ -140,6 +153,9 @@ impl Repository {
         self.target.access.configure(&mut command, &self.path);
         if let Some(key) = &self.key_hint {
             command.env("RESTIC_KEY_HINT", key);
+        }
+        if !self.uses_cache {
+            command.arg("--no-cache");
         }
         command.args(arguments).env("RESTIC_CACHE_DIR", self.cache());
         command
@@ -273,12 +289,27 @@ impl Repository {
                 self.explain_absence().await?;
                 // This fails in the usual case, in which the directory is missing. `init` reports a real fault.
                 let _ = Box::pin(self.remove_unused_keys()).await;
-                // Use repository format 2, which every supported version of restic reads.
-                self.run(Effort::Metadata, &["init", "--repository-version=2"]).await.map(drop)
+                self.create().await
             }
             Err(error) => Err(error),
             Ok(_) => Ok(()),
         }
+    }
+
+    pub(crate) async fn create(&self) -> Result<()> {
+        // Use repository format 2, which every supported version of restic reads.
+        self.run(Effort::Metadata, &["init", "--repository-version=2"]).await.map(drop)
+    }
+
+    /// Fails unless the repository exists and the password opens it.
+    pub(crate) async fn check_password(&self) -> Result<()> {
+        self.id(Intent::Read).await.map(drop)
+    }
+
+    /// Lets another password open the repository.
+    pub(crate) async fn add_key(&self, password: &str) -> Result<()> {
+        let file = MemoryFile::new(password)?;
+        self.run(Effort::Metadata, &["key", "add", "--new-password-file", &file.path()]).await.map(drop)
     }
 
     /// The names of all snapshot files, readable or not.
@@ -314,6 +345,12 @@ pub(super) fn skipped_file(exit: &Exit) -> Option<String> {
 fn parse<T: DeserializeOwned>(output: &str) -> Result<T> {
     serde_json::from_str(output)
         .map_err(|error| Error::Failed(format!("unexpected output of restic: {error}")))
+}
+
+fn image_name<'de, D: Deserializer<'de>>(paths: D) -> std::result::Result<Option<String>, D::Error> {
+    let paths = Option::<Vec<String>>::deserialize(paths)?.unwrap_or_default();
+    let name = paths.first().and_then(|path| path.trim_start_matches('/').strip_suffix(".img"));
+    Ok(name.map(str::to_owned))
 }
 
 fn hex<'de, D: Deserializer<'de>>(text: D) -> std::result::Result<Digest, D::Error> {

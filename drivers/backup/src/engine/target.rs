@@ -114,6 +114,7 @@ impl Target {
             path: name.to_string(),
             password: password.to_owned(),
             key_hint: None,
+            uses_cache: true,
         }
     }
 

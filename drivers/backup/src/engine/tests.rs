@@ -114,7 +114,12 @@ async fn a_backup_reads_only_changes_and_is_restored_from_any_cursor() {
     let changed = city.save(sample(2), &after(Some(same.snapshot))).await.unwrap();
     assert!((SEGMENT_BYTES..SEGMENT_BYTES + 512).contains(&changed.read_bytes), "{changed:?}");
     let listed = city.snapshots().await.unwrap().all().unwrap();
-    assert!(listed.contains(&Snapshot { id: changed.snapshot, time: TIME, tags: after(None).tags }));
+    assert!(listed.contains(&Snapshot {
+        id: changed.snapshot,
+        time: TIME,
+        tags: after(None).tags,
+        image_name: None
+    }));
 
     let reader = city.reader().await.unwrap();
     assert_eq!(reader.is_complete(changed.snapshot).await, Ok(true));

@@ -10,9 +10,12 @@ use futures::{Stream, stream};
 use scp_host::program::{self, Limit};
 use tokio::{io::AsyncReadExt, process::Child};
 
-use super::{Priority, Repository, last_words, unstartable};
+use super::Repository;
+use crate::restic::{self, Priority};
 
 const PIECE_BYTES: usize = 1 << 20;
+/// Maximum length of the program output that is quoted.
+const WORDS_MAX: usize = 400;
 /// Maximum number of times a dump restarts after a concurrent prune. Every scheduled run prunes once, but few
 /// prunes move a given backup's data.
 const RESTARTS_MAX: u32 = 3;
@@ -50,10 +53,9 @@ impl Dump {
     }
 
     async fn start(&self) -> io::Result<Attempt> {
-        let index = self.repository.progress.watch(None, self.index()).await.map_err(io::Error::other)?;
-        let dump =
-            self.repository.command(Priority::Normal, &["dump", "--no-lock", &self.snapshot, &self.path]);
-        let child = crate::restic::spawn(dump).map_err(|error| io::Error::other(unstartable(error)))?;
+        let index = restic::watch(None, self.index()).await.map_err(io::Error::other)?;
+        let arguments = ["dump", "--no-lock", self.snapshot.as_str(), self.path.as_str()];
+        let child = restic::spawn(self.repository.uncached().command(Priority::Normal, &[], &arguments))?;
         Ok(Attempt { child, index, position: 0 })
     }
 
@@ -77,8 +79,7 @@ impl Reader {
                 None => self.dump.start().await?,
             };
 
-            let read =
-                self.dump.repository.progress.watch(attempt.child.id(), attempt.read_from(self.delivered));
+            let read = restic::watch(attempt.child.id(), attempt.read_from(self.delivered));
             if let Some(piece) = read.await.map_err(io::Error::other)?? {
                 self.delivered = attempt.position;
                 self.attempt = Some(attempt);
@@ -90,7 +91,7 @@ impl Reader {
                 return Ok(None);
             }
 
-            let index = self.dump.repository.progress.watch(None, self.dump.index()).await;
+            let index = restic::watch(None, self.dump.index()).await;
             // A missing index file shows that a prune has run, because only a prune removes them.
             let was_pruned = !attempt.index.is_subset(&index.map_err(io::Error::other)?);
             if !was_pruned || self.restarts == RESTARTS_MAX {
@@ -117,4 +118,11 @@ impl Attempt {
         self.position += piece.len() as u64;
         Ok((!piece.is_empty()).then(|| piece.freeze()))
     }
+}
+
+/// A program's last message, which is the error that stopped it.
+fn last_words(why: &str) -> String {
+    let mut lines = why.lines().map(str::trim).filter(|line| !line.is_empty());
+    let words = lines.next_back().unwrap_or("restic failed without a word");
+    words.chars().take(WORDS_MAX).collect()
 }

@@ -1,12 +1,16 @@
 //! Tests of backups with the real restic.
 
-use std::{sync::Arc, time::Duration};
+use std::{process::Stdio, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use tokio::io::AsyncWriteExt;
 
 use super::*;
-use crate::engine::{ByteStream, Part, SEGMENT_BYTES, Tree, VolumeMap, VolumeSource, Workspace};
+use crate::{
+    engine::{ByteStream, Part, SEGMENT_BYTES, Tree, VolumeMap, VolumeSource},
+    restic::Priority,
+};
 
 const SCHEDULE: ResourceId = ResourceId::from_u128(1);
 const KEY: &str = "the city's key";
@@ -31,7 +35,6 @@ fn noise(length: u64) -> Bytes {
 
 async fn save(
     repository: &Repository,
-    workspace: &Workspace,
     schedule: ResourceId,
     volume: &SavedVolume,
     data: &Bytes,
@@ -40,7 +43,7 @@ async fn save(
     let map = VolumeMap { size_bytes: volume.size_bytes, segments, regions: Vec::new() };
     let mut tree = Tree::new(serde_json::Value::Null);
     tree.add_volume(volume.volume, map, Arc::new(Disk(data.clone())))?;
-    repository.save(workspace, schedule, volume, tree, repository.parent(volume).await?).await
+    repository.save(schedule, volume, tree, repository.parent(volume).await?).await
 }
 
 /// Saves a backup as release 0.3 does.
@@ -48,10 +51,10 @@ async fn save_image(repository: &Repository, volume: u128, state: &str, data: &[
     let (volume, project) = (ResourceId::from_u128(volume), ProjectId::from_u128(9));
     let tags = format!("schedule:{SCHEDULE},volume:{volume},project:{project},bytes:{},{state}", data.len());
     let arguments = ["backup", "--quiet", "--stdin", "--stdin-filename", "web.img", "--tag", &tags];
-    let mut child =
-        repository.command(Priority::Normal, &arguments).stdin(Stdio::piped()).spawn().expect("restic runs");
+    let mut command = repository.uncached().command(Priority::Normal, &[], &arguments);
+    let mut child = command.stdin(Stdio::piped()).spawn().expect("restic runs");
     child.stdin.take().expect("its input is a pipe").write_all(data).await.expect("it reads");
-    repository.finish(child).await.expect("saves");
+    assert!(child.wait_with_output().await.expect("ends").status.success());
 }
 
 async fn collect(contents: ByteStream) -> io::Result<Vec<u8>> {
@@ -71,9 +74,10 @@ async fn opened() -> (tempfile::TempDir, Repository) {
     let dir = tempfile::tempdir().expect("a directory");
     let folder = dir.path().to_str().expect("a path in UTF-8").to_owned();
     assert_eq!(identity(&folder), None);
-    let known = open(&folder, "a passphrase", KEY).await.expect("a new folder is opened");
+    let workspace = workspace(dir.path());
+    let known = open(&folder, "a passphrase", KEY, &workspace).await.expect("a new folder is opened");
     assert_eq!(identity(&folder), Some(known));
-    (dir, Repository::new(&folder, KEY).await)
+    (dir, Repository::new(&folder, KEY, &workspace).await.expect("opens"))
 }
 
 #[tokio::test]
@@ -86,22 +90,23 @@ async fn a_folder_of_release_0_3_is_read_takes_new_backups_and_expires_both_kind
         .unpack(dir.path())
         .expect("unpacks");
     let passphrase = fs::read_to_string(dir.path().join("passphrase")).expect("is there");
-    let repository = Repository::new(&format!("{}/folder", dir.path().display()), passphrase.trim()).await;
-    let (workspace, snapshot) =
-        (workspace(dir.path()), repository.snapshots(None).await.expect("lists").remove(0));
+    let folder = format!("{}/folder", dir.path().display());
+    let repository =
+        Repository::new(&folder, passphrase.trim(), &workspace(dir.path())).await.expect("opens");
+    let snapshot = repository.snapshots().await.expect("lists").remove(0);
     let schedule: ResourceId =
         snapshot.tags.iter().find_map(|it| it.strip_prefix("schedule:")?.parse().ok()).expect("is tagged");
     let old = saved(&snapshot).expect("is complete");
-    let read = collect(repository.read(&workspace, &old)).await.expect("reads");
+    let read = collect(repository.read(&old)).await.expect("reads");
     assert!(read == fs::read(dir.path().join("deeds.raw")).expect("is there"));
 
     let next =
         SavedVolume { at: old.at.plus_ms(2 * HOUR_MS), size_bytes: 2 * SEGMENT_BYTES + 512, ..old.clone() };
     let data = noise(SEGMENT_BYTES);
-    save(&repository, &workspace, schedule, &next, &data).await.expect("saves");
+    save(&repository, schedule, &next, &data).await.expect("saves");
     let id = repository.parent(&next).await.expect("lists").expect("the next backup has a parent");
     let new = SavedVolume { id, ..next };
-    let read = collect(repository.read(&workspace, &new)).await.expect("reads");
+    let read = collect(repository.read(&new)).await.expect("reads");
     assert!(read == [vec![0; data.len()], data.to_vec(), vec![0; 512]].concat());
 
     // Damage a pack file. A new backup that reuses its data must not count as successful.
@@ -110,11 +115,13 @@ async fn a_folder_of_release_0_3_is_read_takes_new_backups_and_expires_both_kind
     let mut damaged = fs::read(&pack).expect("reads");
     damaged[100_000] ^= 1;
     fs::write(&pack, damaged).expect("writes");
-    let error = save(&repository, &workspace, schedule, &new, &data).await.expect_err("it reuses the pack");
+    let error = save(&repository, schedule, &new, &data).await.expect_err("it reuses the pack");
     assert!(error.to_string().contains("cannot be read back"), "{error}");
 
-    let gone = Some(new.at.plus_ms(HOUR_MS));
-    assert_eq!(repository.forget(schedule, old.volume, Every::Hour, 1, gone).await.expect("forgets"), 1);
+    let living = Expiry { every: Every::Hour, keep: 2, now: new.at.plus_ms(HOUR_MS), is_by_age: false };
+    assert_eq!(repository.forget(schedule, old.volume, living).await.expect("forgets"), 2);
+    let gone = Expiry { keep: 1, is_by_age: true, ..living };
+    assert_eq!(repository.forget(schedule, old.volume, gone).await.expect("forgets"), 1);
     assert_eq!(repository.list().await.expect("lists"), [new]);
 }
 
@@ -124,11 +131,14 @@ async fn an_unfinished_backup_of_release_0_3_does_not_count() {
     save_image(&repository, 5, UNFINISHED, b"a part").await;
     assert_eq!(repository.list().await.expect("lists"), []);
 
-    let left = repository.forget(SCHEDULE, ResourceId::from_u128(5), Every::Day, 7, None).await;
+    let expiry = Expiry { every: Every::Day, keep: 7, now: Timestamp(0), is_by_age: false };
+    let left = repository.forget(SCHEDULE, ResourceId::from_u128(5), expiry).await;
     assert_eq!(left.expect("forgets"), 0);
+    assert_eq!(repository.snapshots().await.expect("lists"), []);
 
     let folder = dir.path().to_str().expect("a path in UTF-8");
-    let wrong = open(folder, "another passphrase", KEY).await.expect_err("is refused");
+    let wrong =
+        open(folder, "another passphrase", KEY, &workspace(dir.path())).await.expect_err("is refused");
     assert!(wrong.to_string().contains("does not open them"), "{wrong}");
 }
 
@@ -136,7 +146,8 @@ async fn an_unfinished_backup_of_release_0_3_does_not_count() {
 async fn a_folder_collects_no_keys_and_opens_with_more_than_twenty() {
     let (dir, _) = opened().await;
     let (folder, keys) = (dir.path().to_str().expect("a path in UTF-8"), dir.path().join(NAME).join("keys"));
-    open(folder, "a passphrase", KEY).await.expect("opens again");
+    let workspace = workspace(dir.path());
+    open(folder, "a passphrase", KEY, &workspace).await.expect("opens again");
     assert_eq!(fs::read_dir(&keys).expect("lists").count(), 2);
     let city = scp_model::CityId::from_u128(1);
     assert_eq!(keys::derive(city, "a passphrase"), keys::derive(city, "a passphrase"));
@@ -160,13 +171,14 @@ async fn a_folder_collects_no_keys_and_opens_with_more_than_twenty() {
     let later = std::time::SystemTime::now() + Duration::from_secs(1);
     fs::File::open(&ours[1]).and_then(|newest| newest.set_modified(later)).expect("sets the time");
     for password in ["a passphrase", KEY] {
-        assert_eq!(Repository::new(folder, password).await.list().await.expect(password), []);
+        let repository = Repository::new(folder, password, &workspace).await.expect(password);
+        assert_eq!(repository.list().await.expect(password), []);
     }
 }
 
 #[tokio::test]
 async fn the_restore_of_an_image_continues_when_a_prune_moves_its_data() {
-    let ((dir, repository), data) = (opened().await, noise(11 << 20));
+    let ((_dir, repository), data) = (opened().await, noise(11 << 20));
     // restic's chunks have at most 8 MiB, so the reader has not loaded the last one when it delivers the first piece.
     save_image(&repository, 6, "complete", &data).await;
     save_image(&repository, 5, "complete", &data[..10 << 20]).await;
@@ -174,10 +186,10 @@ async fn the_restore_of_an_image_continues_when_a_prune_moves_its_data() {
     let (packs, mut all) = (packs(&repository), repository.list().await.expect("lists"));
     all.sort_by_key(|it| it.size_bytes);
 
-    let mut contents = repository.read(&workspace(dir.path()), &all[0]);
+    let mut contents = repository.read(&all[0]);
     let first = contents.next().await.expect("a first piece").expect("reads");
-    repository.run(&["forget", &all[1].id.to_string()]).await.expect("forgets");
-    repository.run(&["prune", "--max-unused", "0"]).await.expect("prunes");
+    repository.uncached().forget(&[all[1].id]).await.expect("forgets");
+    repository.uncached().prune_completely().await.expect("prunes");
 
     // Replace the pruned packs with files of zeros to save time: restic retries a missing file for most of a
     // minute, but rejects a corrupt one immediately.
@@ -198,7 +210,8 @@ async fn a_command_in_a_folder_that_hangs_ends() {
     let fifo = std::process::Command::new("mkfifo").arg(keys.join("0".repeat(64))).status();
     assert!(fifo.expect("mkfifo runs").success());
 
-    let repository = Repository::new(dir.path().to_str().expect("a path in UTF-8"), KEY).await;
+    let folder = dir.path().to_str().expect("a path in UTF-8");
+    let repository = Repository::new(folder, KEY, &workspace(dir.path())).await.expect("needs no hint");
     let error = repository.list().await.expect_err("the folder hangs");
-    assert!(error.to_string().contains("no progress for 5 minutes"), "{error}");
+    assert!(matches!(error, FolderError::Hung(_)), "{error}");
 }

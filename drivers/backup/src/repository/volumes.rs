@@ -10,11 +10,8 @@ use scp_model::{
     backup::{schedule::SavedVolume, target::DAY_MS},
 };
 
-use super::{APP_TAG, NAME, Repository, Result, consistency_tag, dump::Dump, failed, unreadable};
-use crate::{
-    engine::{self, Backup, ByteStream, SaveOptions, Tree, Workspace},
-    keys::Hint,
-};
+use super::{APP_TAG, Repository, Result, consistency_tag, dump::Dump, failed, unreadable};
+use crate::engine::{self, Backup, ByteStream, SaveOptions, Tree};
 
 /// Interval between backups that read the entire volume, because the digests that detect changes are not
 /// cryptographic.
@@ -22,35 +19,30 @@ const REREAD_MS: u64 = 30 * DAY_MS;
 const ZEROS_BYTES: usize = 1 << 20;
 
 impl Repository {
-    pub fn engine(&self, workspace: &Workspace) -> engine::Repository {
-        let hint = if let Hint::Key(key) = &self.hint { Some(key.clone()) } else { None };
-        engine::Repository::in_folder(&self.folder, NAME, &self.key, hint, workspace)
-    }
-
     /// The snapshot whose unchanged segments the backup `next` reuses; `None` if the entire volume must be read.
     pub async fn parent(&self, next: &SavedVolume) -> Result<Option<Digest>> {
         let period = next.at.0 / REREAD_MS;
-        let mut candidates = self.snapshots(Some(&format!("volume:{}", next.volume))).await?;
-        candidates.retain(|stored| stored.image_name().is_none() && stored.time.0 / REREAD_MS == period);
+        let tag = format!("volume:{}", next.volume);
+        let mut candidates = self.snapshots().await?;
+        candidates.retain(|stored| stored.has_tag(&tag) && stored.image_name.is_none());
 
-        let newest = candidates.iter().max_by_key(|snapshot| snapshot.time);
-        Ok(newest.and_then(|snapshot| snapshot.id.parse().ok()))
+        let newest = candidates.iter().rfind(|stored| stored.time.0 / REREAD_MS == period);
+        Ok(newest.map(|snapshot| snapshot.id))
     }
 
     /// Saves a tree with one volume, and reads it back. Returns the bytes that it has added.
     pub async fn save(
         &self,
-        workspace: &Workspace,
         schedule: ResourceId,
         volume: &SavedVolume,
         tree: Tree,
         parent: Option<Digest>,
     ) -> Result<u64> {
-        let engine = self.engine(workspace);
+        let engine = &self.engine;
         let options =
             SaveOptions { tags: tags(schedule, volume), time: volume.at, parent, ..SaveOptions::default() };
         let saved = Box::pin(engine.save(tree, &options)).await?;
-        let Err(error) = Box::pin(read_back(&engine, saved.snapshot, volume.volume)).await else {
+        let Err(error) = Box::pin(read_back(engine, saved.snapshot, volume.volume)).await else {
             return Ok(saved.added_bytes);
         };
 
@@ -64,22 +56,22 @@ impl Repository {
     }
 
     /// All bytes of a backup, with zeros for its holes. Nothing is read before the stream is polled.
-    pub fn read(&self, workspace: &Workspace, saved: &SavedVolume) -> ByteStream {
+    pub fn read(&self, saved: &SavedVolume) -> ByteStream {
         let name = saved.name.clone();
-        let opened = stream::once(self.clone().contents(self.engine(workspace), saved.clone()));
+        let opened = stream::once(self.clone().contents(saved.clone()));
         let contents = opened.map_err(io::Error::other).try_flatten();
         contents.map_err(move |error| unreadable(&name, &error.to_string())).boxed()
     }
 
-    async fn contents(self, engine: engine::Repository, saved: SavedVolume) -> Result<ByteStream> {
-        let snapshot = saved.id.to_string();
-        let snapshots = self.snapshots(None).await?;
-        if snapshots.iter().any(|stored| stored.id == snapshot && stored.image_name().is_some()) {
-            let dump = Dump { repository: self, snapshot, path: format!("/{}.img", saved.name) };
+    async fn contents(self, saved: SavedVolume) -> Result<ByteStream> {
+        let snapshots = Box::pin(self.snapshots()).await?;
+        if snapshots.iter().any(|stored| stored.id == saved.id && stored.image_name.is_some()) {
+            let path = format!("/{}.img", saved.name);
+            let dump = Dump { repository: self, snapshot: saved.id.to_string(), path };
             return Ok(dump.into_stream().boxed());
         }
 
-        with_holes(&Box::pin(engine.open(saved.id)).await?, &saved)
+        with_holes(&Box::pin(self.engine.open(saved.id)).await?, &saved)
     }
 }
 
@@ -131,7 +123,7 @@ fn tags(schedule: ResourceId, saved: &SavedVolume) -> Vec<String> {
 
     if let Some(last_app) = &saved.last_app {
         let json = serde_json::to_vec(last_app).expect("an access rule is plain data");
-        tags.push(format!("{APP_TAG}{}", BASE64URL_NOPAD.encode(&json)));
+        tags.push(format!("{APP_TAG}:{}", BASE64URL_NOPAD.encode(&json)));
     }
 
     tags

@@ -1,4 +1,4 @@
-//! Starts restic. The process is killed when its [`Child`] is dropped and when `scpd` dies; [`Progress`] detects a stall.
+//! Starts restic. The process is killed when its [`Child`] is dropped and when `scpd` dies; [`watch`] detects a stall.
 
 mod progress;
 
@@ -12,7 +12,7 @@ use scp_model::Timestamp;
 use serde::{Deserialize, Deserializer};
 use tokio::process::{Child, Command};
 
-pub use self::progress::{Progress, Stalled};
+pub use self::progress::{Stalled, watch};
 
 /// Prefixes of environment variables that restic must not inherit, because they would override the repository
 /// or its credentials.

@@ -104,11 +104,13 @@ impl Storage for ClusterAccess {
     }
 
     async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError> {
-        folders::open(&self.proposer, self.service.custody(), order).await
+        let backups = self.service.backups().map_err(refused)?;
+        folders::open(&backups, self.service.custody(), order).await
     }
 
     async fn backups(&self, schedule: ResourceId) -> Result<Vec<SavedVolume>, ClusterError> {
-        folders::list(&self.proposer, &self.service.keyring(), schedule).await
+        let backups = self.service.backups().map_err(refused)?;
+        folders::list(&backups, schedule).await
     }
 
     async fn read_backup_files(

@@ -14,7 +14,7 @@ impl VolumeBackups {
             Err(error) => Err(error),
         };
 
-        if let Err(FolderError::Failed(why)) = &erased {
+        if let Err(FolderError::Failed(why) | FolderError::Hung(why)) = &erased {
             let volumes: Vec<ResourceId> = schedule.volumes.keys().copied().collect();
             self.note_failure(id, &volumes, failure(self.proposer.clock.now(), why)).await;
         }

@@ -2,16 +2,18 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use futures::{StreamExt, TryStreamExt, future::join_all};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::join_all};
 use scp_backend::{ByteStream, ClusterError, OpenFolder, OpenedFolder, SavedVolume, requests::Request};
 use scp_backup::{
     keys,
-    repository::{self, Repository},
+    repository::{self, FolderError, Repository},
 };
 use scp_host::keys::Keyring;
 use scp_keys::Custody;
 use scp_mesh::{Duplex, MeshError, Refusal, RefusalKind};
-use scp_model::{Digest, Name, NodeId, ResourceId, Text, backup::schedule::BackupSchedule};
+use scp_model::{
+    Digest, Name, NodeId, ResourceId, Text, backup::schedule::BackupSchedule, resource::Resource,
+};
 use scp_state::State;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -45,40 +47,44 @@ pub async fn inspect_here(folder: &str) -> Option<Option<Digest>> {
 }
 
 /// Prepares a folder of this server for backups, and returns its repository.
-pub async fn prepare_here(request: &PrepareFolder) -> Result<Digest, Text> {
+pub async fn prepare_here(backups: &Backups, request: &PrepareFolder) -> Result<Digest, Text> {
     let PrepareFolder { folder, passphrase, key } = request;
-    repository::open(folder, passphrase, key).await.map_err(|error| Text::of(&error))
+    let workspace = backups.workspace().await.map_err(|error| Text::of(&error))?;
+    repository::open(folder, passphrase, key, workspace).boxed().await.map_err(|error| Text::of(&error))
 }
 
 /// The backups in the folder of a schedule, if this server has it.
-pub async fn list_here(
-    state: &State,
-    keyring: &Keyring,
-    schedule: ResourceId,
-) -> Result<Vec<SavedVolume>, Refusal> {
-    let listed = here(state, keyring, schedule).await?.list().await;
+pub async fn list_here(backups: &Backups, schedule: ResourceId) -> Result<Vec<SavedVolume>, Refusal> {
+    let listed = here(backups, schedule).await?.list().boxed().await;
     listed.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))
 }
 
 /// The repository of a schedule, if this server can see its folder.
-async fn here(state: &State, keyring: &Keyring, schedule: ResourceId) -> Result<Repository, Refusal> {
+async fn here(backups: &Backups, schedule: ResourceId) -> Result<Repository, Refusal> {
     let not_here = || Refusal::new(RefusalKind::NotHere, "its folder is not on this server");
-    let (resource, schedule) = super::find(state, schedule).ok_or_else(not_here)?;
+    let state = backups.state();
+    let (resource, schedule) = super::find(&state, schedule).ok_or_else(not_here)?;
     if inspect_here(&schedule.folder).await.flatten() != Some(schedule.repository) {
         return Err(not_here());
     }
 
-    let key = keys::of_schedule(keyring, resource, schedule);
-    let key = key.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))?;
-    Ok(Repository::new(&schedule.folder, &key).await)
+    let repository = repository_of(backups, resource, schedule).await;
+    repository.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))
+}
+
+pub(super) async fn repository_of(
+    backups: &Backups,
+    resource: &Resource,
+    schedule: &BackupSchedule,
+) -> Result<Repository, FolderError> {
+    let key = keys::of_schedule(&backups.keyring(), resource, schedule).map_err(super::failed)?;
+    let workspace = backups.workspace().await.map_err(super::failed)?;
+    Repository::new(&schedule.folder, &key, workspace).await
 }
 
 /// Sends a backup to its requester, with the length first so that truncation is noticed.
 pub async fn send(backups: &Backups, schedule: ResourceId, backup: SavedVolume) -> Result<Sender, Refusal> {
-    let repository = here(&backups.state(), &backups.keyring(), schedule).await?;
-    let workspace =
-        backups.workspace().await.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))?;
-    let contents = repository.read(workspace, &backup);
+    let contents = here(backups, schedule).await?.read(&backup);
     Ok(Sender { length: backup.size_bytes, contents })
 }
 
@@ -134,14 +140,15 @@ fn refused(Refusal { kind, why, .. }: Refusal) -> ClusterError {
 
 /// Finds the folder and prepares it for backups. In a city with encryption, its key is returned wrapped.
 pub async fn open(
-    proposer: &Proposer,
+    backups: &Backups,
     custody: Option<Arc<Custody>>,
     order: OpenFolder,
 ) -> Result<OpenedFolder, ClusterError> {
+    let proposer = &backups.proposer;
     let custody = match custody {
         Some(custody) if proposer.published.state().keys.is_enabled() => custody,
         Some(_) | None => {
-            let (repository, key) = find_and_prepare(proposer, &Keyring::default(), order).await?;
+            let (repository, key) = find_and_prepare(backups, &Keyring::default(), order).await?;
             return Ok(OpenedFolder { repository, key, wrapped_key: None });
         }
     };
@@ -157,7 +164,7 @@ pub async fn open(
 
     // Test that the project's key is available, so that a server without the city's secret fails before it writes to the folder.
     wrap("")?;
-    let (repository, key) = find_and_prepare(proposer, &keyring, order).await?;
+    let (repository, key) = find_and_prepare(backups, &keyring, order).await?;
     Ok(OpenedFolder { repository, key: String::new(), wrapped_key: Some(wrap(&key)?) })
 }
 
@@ -192,10 +199,11 @@ fn known_key(state: &State, keyring: &Keyring, repository: Digest) -> Option<Str
 
 /// Returns the folder's repository and the key that opens it.
 async fn find_and_prepare(
-    proposer: &Proposer,
+    backups: &Backups,
     keyring: &Keyring,
     order: OpenFolder,
 ) -> Result<(Digest, String), ClusterError> {
+    let proposer = &backups.proposer;
     let refused = |why: String| ClusterError::Refused { why: why.into() };
     let folder = order.folder;
     let servers = servers(proposer, &proposer.published.state());
@@ -258,7 +266,7 @@ async fn find_and_prepare(
     let request = PrepareFolder { folder, passphrase, key: key.clone() };
 
     let prepared = if node == proposer.me() {
-        prepare_here(&request).await
+        prepare_here(backups, &request).await
     } else {
         call_server(proposer, node, request, KEYS_TIMEOUT).await?
     };
@@ -266,21 +274,18 @@ async fn find_and_prepare(
 }
 
 /// Lists a schedule's backups, querying servers until one can access its folder.
-pub async fn list(
-    proposer: &Proposer,
-    keyring: &Keyring,
-    schedule: ResourceId,
-) -> Result<Vec<SavedVolume>, ClusterError> {
-    let state = proposer.published.state();
+pub async fn list(backups: &Backups, schedule: ResourceId) -> Result<Vec<SavedVolume>, ClusterError> {
+    let proposer = &backups.proposer;
+    let state = backups.state();
     let mut failure = unseen(&state, schedule);
     for node in servers(proposer, &state) {
         let listed = if node == proposer.me() {
-            list_here(&state, keyring, schedule).await.map_err(refused)
+            list_here(backups, schedule).await.map_err(refused)
         } else {
             call_server(proposer, node, ListBackups { schedule }, OPEN_TIMEOUT).await
         };
         match listed {
-            Ok(backups) => return Ok(backups),
+            Ok(saved) => return Ok(saved),
             Err(error @ ClusterError::Refused { .. }) => failure = error,
             Err(_) => {}
         }

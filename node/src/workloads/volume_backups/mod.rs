@@ -22,7 +22,7 @@ use std::{
 use futures::FutureExt;
 use scp_backend::{BackupSet, ClusterError, SavedVolume};
 pub use scp_backup::repository;
-use scp_backup::{engine::Tree, keys};
+use scp_backup::{engine::Tree, keys, restic};
 use scp_host::keys::Keyring;
 use scp_model::{
     Actor, Command, Digest, Kind, Level, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Timestamp,
@@ -37,7 +37,7 @@ use scp_state::{State, backups_due::DueBackup};
 use scp_volume::FrozenVolume;
 use tokio::task::JoinSet;
 
-use self::repository::{FolderError, Progress, Repository};
+use self::repository::{Expiry, FolderError, Repository};
 use super::clipped;
 use crate::{
     backups::{
@@ -168,7 +168,7 @@ impl VolumeBackups {
         let is_locked =
             matches!(keys::of_schedule(&self.keys, &resource, &schedule), Err(keys::Unavailable::Locked(_)));
 
-        let in_folder = Progress::default().watch(None, repository::inspect(&schedule.folder)).await;
+        let in_folder = restic::watch(None, repository::inspect(&schedule.folder)).await;
         if let Err(error) = &in_folder
             && !self.is_used_elsewhere(schedule.repository)
         {
@@ -200,14 +200,11 @@ impl VolumeBackups {
         self.record_change(id, |schedule| schedule.run = None).await;
     }
 
-    /// Opens a schedule's repository, and removes the locks that ended runs have left.
+    /// Opens a schedule's repository, and reads from it, so that no volume is frozen for a folder that hangs.
     async fn open(&self, resource: &Resource, schedule: &BackupSchedule) -> Result<Repository, FolderError> {
-        let key = keys::of_schedule(&self.keys, resource, schedule).map_err(failed)?;
-        let repository = Repository::new(&schedule.folder, &key).await;
-        match repository.unlock().await {
-            Err(error @ FolderError::Failed(_)) => Err(error),
-            Ok(_) | Err(FolderError::Busy) => Ok(repository),
-        }
+        let repository = folders::repository_of(&self.node, resource, schedule).await?;
+        repository.engine().snapshot_ids().boxed().await?;
+        Ok(repository)
     }
 
     async fn save_all(&self, id: ResourceId) -> Result<(), FolderError> {
@@ -241,7 +238,7 @@ impl VolumeBackups {
         }
 
         let tidied = self.tidy(id, schedule, &repository).await;
-        if let Err(FolderError::Failed(why)) = &tidied {
+        if let Err(FolderError::Failed(why) | FolderError::Hung(why)) = &tidied {
             let state = self.proposer.published.state();
             let known = state.spec_of::<BackupSchedule>(id).into_iter().flat_map(|known| &known.volumes);
             // Record the pruning error only for volumes without a failure, so that it does not overwrite the
@@ -314,6 +311,11 @@ impl VolumeBackups {
         let now = self.proposer.clock.now();
         match saved {
             Err(FolderError::Busy) => return Err(FolderError::Busy),
+            Err(FolderError::Hung(why)) => {
+                // Ending the run releases the other frozen volumes.
+                self.fail_due(id, &why).await;
+                return Err(FolderError::Hung(why));
+            }
             Err(FolderError::Failed(why)) => {
                 tracing::warn!(why, volume = %name, "no backup was made");
                 self.note_failure(id, &[volume], failure(now, &why)).await;
@@ -356,14 +358,13 @@ impl VolumeBackups {
         };
 
         let size_bytes = frozen.size_bytes();
-        let workspace = self.node.workspace().await.map_err(failed)?;
         let volume = SavedVolume { at, size_bytes, ..due.volume };
-        let parent = repository.parent(&volume).await?;
-        let map = map_of(&repository.engine(workspace), parent, id, &frozen).await.map_err(failed)?;
+        let parent = repository.parent(&volume).boxed().await?;
+        let map = map_of(repository.engine(), parent, id, &frozen).await.map_err(failed)?;
         let mut tree = Tree::new(serde_json::Value::Null);
         tree.add_volume(id, map, Arc::new(Source(frozen)))?;
 
-        let added_bytes = repository.save(workspace, schedule, &volume, tree, parent).boxed().await?;
+        let added_bytes = repository.save(schedule, &volume, tree, parent).boxed().await?;
         Ok(VolumeBackup { at, node: self.me(), size_bytes, added_bytes })
     }
 
@@ -379,15 +380,16 @@ impl VolumeBackups {
         let known = state.spec_of::<BackupSchedule>(id).map(|known| &known.volumes);
         for (&volume, saved) in known.into_iter().flatten() {
             let is_gone = state.spec_of::<Volume>(volume).is_none();
-            let may_age = is_gone && !state.may_be_only_copy(saved);
-            let ages_at = if may_age { Some(self.proposer.clock.now()) } else { None };
-            let remaining = repository.forget(id, volume, schedule.every, schedule.keep, ages_at).await?;
+            let is_by_age = is_gone && !state.may_be_only_copy(saved);
+            let now = self.proposer.clock.now();
+            let expiry = Expiry { every: schedule.every, keep: schedule.keep, now, is_by_age };
+            let remaining = repository.forget(id, volume, expiry).boxed().await?;
             if remaining == 0 && is_gone {
                 self.record_change(id, |schedule| drop(schedule.volumes.remove(&volume))).await;
             }
         }
 
-        repository.prune().await
+        repository.prune().boxed().await
     }
 
     /// Records a change in the state, and returns whether that succeeded. Concurrent changes by others are

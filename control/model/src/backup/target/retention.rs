@@ -1,4 +1,4 @@
-//! Daily, weekly and monthly retention of one item's backups. Periods are in UTC, and a week begins on Monday.
+//! The retention of one item's backups, in a target or in a schedule's folder. Periods are in UTC, and a week begins on Monday.
 //!
 //! # Guarantees
 //! - A period is dropped only when it is too old and enough later periods have a backup. A pause or a clock jump therefore
@@ -15,12 +15,12 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
 use super::{DAY_MS, EPOCH_AFTER_MONDAY_MS, HOUR_MS, WEEK_MS};
-use crate::{Text, Timestamp, texts};
+use crate::{Text, Timestamp, backup::schedule::Every, texts};
 
 const MONTH_MS: u64 = 31 * DAY_MS;
 /// Longest retention: ten years of monthly backups.
 pub const RETENTION_DAYS_MAX: u64 = 120 * 31;
-/// Number of backups from the last two days that are retained in addition to the first of each hour.
+/// Number of backups from the last two periods that are retained in addition to the first of each hour.
 const RECENT_KEPT: usize = 24;
 
 /// Number of past days, weeks and months for which backups are retained, not counting the current day, week or month.
@@ -41,7 +41,7 @@ struct Series<'a> {
 }
 
 impl Series<'_> {
-    /// Groups the backups by day, week or month, as numbered by `number`. Returns the backups' indexes for
+    /// Groups the backups by hour, day, week or month, as numbered by `number`. Returns the backups' indexes for
     /// each period that is retained, newest period first.
     fn periods(&self, count: u16, length_ms: u64, number: fn(Timestamp) -> u64) -> Vec<Vec<usize>> {
         let mut periods = BTreeMap::<u64, Vec<usize>>::new();
@@ -64,6 +64,56 @@ impl Series<'_> {
         }
         retained
     }
+
+    /// The backups that stay of the shortest kind of period: the first and the last of each, and every PITR range.
+    fn in_detail(&self, count: u16, length: Every) -> BTreeSet<usize> {
+        let Self { backups, now, .. } = *self;
+        let range_end = |index: usize| {
+            let (_, until) = backups[index];
+            until
+        };
+        let is_pitr_range = |index: usize| {
+            let (from, until) = backups[index];
+            from < until
+        };
+        let number: fn(Timestamp) -> u64 = match length {
+            Every::Hour => hour,
+            Every::Day => day,
+            Every::Week => week,
+        };
+
+        let mut kept: BTreeSet<usize> = (0..backups.len()).filter(|index| range_end(*index) > now).collect();
+        let periods = self.periods(count.max(1), length.ms(), number);
+        for period in &periods {
+            kept.extend(period.first().into_iter().chain(period.last()));
+            kept.extend(period.iter().filter(|index| is_pitr_range(**index)));
+        }
+
+        // The last two periods also keep the first backup of each hour, and their newest backups.
+        let recent: BTreeSet<usize> = periods.iter().take(2).flatten().copied().collect();
+        let mut hours = BTreeSet::new();
+        for &index in &recent {
+            let is_first_of_hour = hours.insert(hour(range_end(index)));
+            if is_first_of_hour {
+                kept.insert(index);
+            }
+        }
+        kept.extend(recent.iter().rev().take(RECENT_KEPT));
+
+        kept
+    }
+}
+
+impl Every {
+    /// Returns the indexes of the backups that a schedule retains. `times` is sorted, and `keep` counts the current period.
+    pub fn retained(self, keep: u16, times: &[Timestamp], now: Timestamp) -> BTreeSet<usize> {
+        let backups: Vec<RestoreRange> = times.iter().map(|at| (*at, *at)).collect();
+        Series { backups: &backups, every_ms: self.ms(), now }.in_detail(keep.saturating_sub(1), self)
+    }
+}
+
+fn hour(at: Timestamp) -> u64 {
+    at.0 / HOUR_MS
 }
 
 fn day(at: Timestamp) -> u64 {
@@ -97,32 +147,7 @@ impl BackupRetention {
     /// backup.
     pub fn retained(self, backups: &[RestoreRange], every_ms: u64, now: Timestamp) -> BTreeSet<usize> {
         let series = Series { backups, every_ms, now };
-        let range_end = |index: usize| {
-            let (_, until) = backups[index];
-            until
-        };
-        let is_pitr_range = |index: usize| {
-            let (from, until) = backups[index];
-            from < until
-        };
-
-        let mut kept: BTreeSet<usize> = (0..backups.len()).filter(|index| range_end(*index) > now).collect();
-        let days = series.periods(self.days.max(1), DAY_MS, day);
-        for of_day in &days {
-            kept.extend(of_day.first().into_iter().chain(of_day.last()));
-            kept.extend(of_day.iter().filter(|index| is_pitr_range(**index)));
-        }
-
-        // The last two days also keep the first backup of each hour, and their newest backups.
-        let recent: BTreeSet<usize> = days.iter().take(2).flatten().copied().collect();
-        let mut hours = BTreeSet::new();
-        for &index in &recent {
-            let is_first_of_hour = hours.insert(range_end(index).0 / HOUR_MS);
-            if is_first_of_hour {
-                kept.insert(index);
-            }
-        }
-        kept.extend(recent.iter().rev().take(RECENT_KEPT));
+        let mut kept = series.in_detail(self.days, Every::Day);
 
         if self.weeks > 0 {
             kept.extend(series.periods(self.weeks, WEEK_MS, week).iter().map(|period| period[0]));
@@ -226,6 +251,21 @@ mod tests {
         let chains = [0, 7, 14, 21].map(|it| (night(it), night(it + 7)));
         let kept = "10d".parse::<BackupRetention>().unwrap().retained(&chains, DAY_MS, night(28));
         assert_eq!(kept, BTreeSet::from([2, 3]));
+    }
+
+    #[test]
+    fn a_schedule_keeps_its_number_of_periods_also_across_a_pause() {
+        for every in [Every::Hour, Every::Day, Every::Week] {
+            let times = [0, 1, 2, 3, 50].map(|turn| night(0).plus_ms(turn * every.ms()));
+            assert_eq!(every.retained(3, &times, times[4]), BTreeSet::from([2, 3, 4]), "{every:?}");
+            assert_eq!(every.retained(1, &times, times[4]), BTreeSet::from([3, 4]), "{every:?}");
+        }
+    }
+
+    #[test]
+    fn a_requested_backup_displaces_no_scheduled_one() {
+        let times = [night(0), night(0).plus_ms(HOUR_MS), night(0).plus_ms(2 * HOUR_MS), night(1), night(2)];
+        assert_eq!(Every::Day.retained(3, &times, night(2)), BTreeSet::from([0, 2, 3, 4]));
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Decides which volume backups are due, and which node may start them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    NodeId, Timestamp, VmId,
+    Digest, NodeId, ResourceId, Timestamp, VmId,
     backup::schedule::{BackupSchedule, VolumeBackups},
     resource::Resource,
     volume::Volume,
@@ -59,6 +59,20 @@ impl State {
                     || !self.backups_due(resource, schedule, now).is_empty()
             }
         })
+    }
+
+    /// The [schedules to run](Self::schedules_to_run), by the repository in their folder. A rehearsal runs none, nor does
+    /// a city whose original may be alive.
+    pub fn folders_due(&self, me: NodeId, now: Timestamp) -> BTreeMap<Digest, Vec<ResourceId>> {
+        let mut folders = BTreeMap::<Digest, Vec<ResourceId>>::new();
+        if self.backups.lineage.is_rehearsal || self.awaits_any_takeover() {
+            return folders;
+        }
+
+        for (resource, schedule) in self.schedules_to_run(me, now) {
+            folders.entry(schedule.repository).or_default().push(resource.id);
+        }
+        folders
     }
 
     /// Whether a volume's backups may be its only copy, because the server that made the last one is gone. The volume

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! service ─┬─ for each target:      probe
-//!          └─ for each repository:  job ─┬─ run ── volumes, databases, city
-//!                                        └─ index, lines, maintain
+//!          ├─ for each repository:  job ─┬─ run ── volumes, databases, city
+//!          │                             └─ index, lines, maintain
+//!          └─ for each folder:      schedules
 //! ```
 
 pub mod about;
@@ -20,10 +21,11 @@ pub mod reader;
 pub mod rebuild;
 pub mod rebuild_state;
 mod run;
+pub mod schedules;
 pub mod service;
 pub mod settings;
 pub(crate) mod setup;
-pub(crate) mod volumes;
+mod volumes;
 
 use std::{
     io,

@@ -1,9 +1,9 @@
-//! The service that starts, supervises and cancels the [jobs](super::job) of this node.
+//! The service that starts, supervises and cancels the [jobs](super::job) of this node, also those of [schedules](super::schedules).
 //!
 //! # Guarantees
 //! - The service's loop never waits for a target, and targets share no job slots.
 //! - A job ends when the state no longer permits it, or [`LEASE`] after this node last knew that its state is current.
-//! - A new recovery code ends the jobs, so that nothing from after it is sent with the old key. The items stay due.
+//! - A new recovery code ends a target's jobs, so that nothing from after it is sent with the old key. The items stay due.
 //! - Log shipments run beside backups and checks. A prune or a repair of their repository delays them.
 
 use std::{
@@ -17,14 +17,17 @@ use anyhow::{Result, bail};
 use futures::FutureExt;
 use scp_backup::{engine::Workspace, rest::RepositoryName};
 use scp_model::{
-    Name, ProjectId, Timestamp,
+    Digest, Name, ProjectId, Timestamp,
     backoff::Backoff,
-    backup::target::{BackupTarget, RepositoryKey, RepositoryTask},
+    backup::{
+        schedule::BackupSchedule,
+        target::{BackupTarget, RepositoryKey, RepositoryTask},
+    },
 };
 use scp_state::{State, backup_targets::BackupTables};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, timeout_at},
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -32,6 +35,7 @@ use super::{
     Backups, WORKSPACE,
     job::{Job, Work},
     probe::{TargetHandle, Trigger, trigger},
+    schedules::ScheduleJob,
 };
 use crate::{consensus::freshness::is_caught_up, startup::services::Service};
 
@@ -55,6 +59,10 @@ pub struct BackupService {
     fresh: watch::Receiver<Option<Instant>>,
     applied: watch::Receiver<u64>,
     workers: BTreeMap<Name, Worker>,
+    /// The running jobs of schedules, by the repository in their folder.
+    folders: BTreeMap<Digest, AbortOnDropHandle<()>>,
+    /// When the schedules are planned next. The service also wakes then for its targets.
+    folders_due_at: Instant,
     /// The state's backup tables as of the last reconciliation.
     tables: BackupTables,
 }
@@ -86,7 +94,15 @@ struct Failure {
 impl BackupService {
     pub fn new(backups: Backups, fresh: watch::Receiver<Option<Instant>>) -> Self {
         let applied = backups.proposer.published.applied();
-        Self { backups, fresh, applied, workers: BTreeMap::new(), tables: BackupTables::default() }
+        Self {
+            backups,
+            fresh,
+            applied,
+            workers: BTreeMap::new(),
+            folders: BTreeMap::new(),
+            folders_due_at: Instant::now(),
+            tables: BackupTables::default(),
+        }
     }
 
     /// Removes restic's cache of the projects whose last repository was removed since the last
@@ -99,6 +115,20 @@ impl BackupService {
                 let name = RepositoryName::Project(project).to_string();
                 let _ = Workspace::remove_cache(&self.backups.data_dir.join(WORKSPACE), &name).await;
             }
+        }
+    }
+
+    /// Starts a job for each folder with due schedules. Each job finds out whether its folder is on this node.
+    fn plan_folders(&mut self, state: &State, now: Timestamp) {
+        if Instant::now() < self.folders_due_at {
+            return;
+        }
+
+        self.folders_due_at = Instant::now() + PLAN_INTERVAL;
+        for (repository, schedules) in state.folders_due(self.backups.proposer.me(), now) {
+            let job = ScheduleJob { backups: self.backups.clone() };
+            let start = || AbortOnDropHandle::new(tokio::spawn(job.execute(schedules)));
+            self.folders.entry(repository).or_insert_with(start);
         }
     }
 
@@ -116,6 +146,11 @@ impl BackupService {
         for worker in self.workers.values_mut() {
             worker.reap(state, now);
         }
+        self.folders.retain(|_, task| match task.now_or_never() {
+            None => has_lease,
+            Some(Err(error)) if error.is_panic() => resume_unwind(error.into_panic()),
+            Some(_) => false,
+        });
 
         if is_caught_up(&self.fresh) {
             for (name, target) in targets {
@@ -123,6 +158,7 @@ impl BackupService {
                 let worker = self.workers.entry(name.clone()).or_insert_with(new);
                 worker.plan(state, target, now);
             }
+            self.plan_folders(state, now);
         }
 
         for (name, worker) in &self.workers {
@@ -160,10 +196,12 @@ impl Service for BackupService {
             .values()
             .filter(|worker| worker.running.is_empty() && worker.planned.is_some())
             .count();
-        if self.tables.targets.is_empty() {
+        let has_schedules = self.backups.state().each::<BackupSchedule>().next().is_some();
+
+        if self.tables.targets.is_empty() && self.folders.is_empty() && !has_schedules {
             let _ = self.applied.changed().await;
         } else if idle == self.tables.targets.len() {
-            let _ = timeout(PLAN_INTERVAL, self.applied.changed()).await;
+            let _ = timeout_at(self.folders_due_at, self.applied.changed()).await;
         }
     }
 }

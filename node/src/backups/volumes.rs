@@ -54,7 +54,7 @@ struct Capture {
 /// The shares that a job has yet to save, each with its snapshot if it was frozen with an application's first share.
 pub(super) type AwaitedShares = BTreeMap<Subject, Option<Captured<FrozenVolume>>>;
 
-pub(crate) struct Source(pub(crate) FrozenVolume);
+pub(super) struct Source(pub(super) FrozenVolume);
 
 #[async_trait]
 impl VolumeSource for Source {
@@ -134,7 +134,7 @@ async fn freeze_further_shares(
 
 /// Builds a volume's map of segment digests. Requests digests only for the regions that have changed since
 /// `parent`.
-pub(crate) async fn map_of(
+pub(super) async fn map_of(
     repository: &Repository,
     parent: Option<Digest>,
     id: ResourceId,

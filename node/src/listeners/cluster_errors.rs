@@ -1,12 +1,11 @@
 //! Converts driver, mesh and Raft failures to API errors.
 
 use scp_backend::ClusterError;
+use scp_backup::repository::FolderError;
 use scp_mesh::{MeshError, Refusal, RefusalKind};
 use scp_model::{Name, NodeId, ResourceId, Text};
 use scp_raft::ReadError;
 use scp_vm::{DriverError, console::ConsoleError, images::TakeError};
-
-use crate::workloads::volume_backups::repository::FolderError;
 
 /// A replica has failed while it was read for a snapshot, a clone, an export or a backup.
 #[derive(Debug, thiserror::Error)]

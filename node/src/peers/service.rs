@@ -23,7 +23,7 @@ use scp_vm::console::ConsoleError;
 use super::share_clients;
 use crate::{
     audit::{self, AuditLog},
-    backups::{Backups, files::FileReader},
+    backups::{Backups, files::FileReader, schedules::folders},
     consensus::proposer::{propose_here, propose_many_here},
     federation::{cities::Cities, vault::Vaults},
     identity::{
@@ -45,9 +45,7 @@ use crate::{
         chunks::{self, Engines},
         disks,
         probes::{self, ProbeCache},
-        reboot, snapshots, upgrade, vm_capture,
-        volume_backups::folders,
-        volume_capture,
+        reboot, snapshots, upgrade, vm_capture, volume_capture,
         volume_checks::compare,
     },
 };

@@ -60,7 +60,6 @@ use crate::{
         scrub::{ImageAndCopyScrub, ImageScrub, Shredding},
         snapshots::{SnapshotShares, SnapshotUpkeep},
         system_disk::{DiskAccounts, DiskReserves},
-        volume_backups::VolumeBackups,
         volume_checks::ImageRepair,
         volumes::{BackgroundBudget, OldReplicas, ProcessWatchdog, VolumeProcesses},
     },
@@ -407,11 +406,6 @@ fn start_backups(
 
     core.service.start_serving_backups(backups.clone());
     core.start_service(BackupService::new(backups.clone(), core.fresh.clone()));
-
-    let keys = start.server.custody.keyring();
-    core.start_service(
-        VolumeBackups { proposer: core.proposer.clone(), node: backups.clone(), keys }.into_service(),
-    );
     backups
 }
 

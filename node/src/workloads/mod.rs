@@ -20,7 +20,6 @@ pub(crate) mod snapshots;
 pub(crate) mod system_disk;
 pub(crate) mod upgrade;
 pub mod vm_capture;
-pub mod volume_backups;
 pub mod volume_capture;
 pub(crate) mod volume_checks;
 pub(crate) mod volumes;
@@ -28,7 +27,7 @@ pub(crate) mod volumes;
 use scp_state::limits::MESSAGE_BYTES_MAX;
 
 /// Truncates an error message to the length that the state accepts.
-fn clipped(why: &str) -> String {
+pub(crate) fn clipped(why: &str) -> String {
     let end = why.char_indices().map(|(at, c)| at + c.len_utf8()).take_while(|end| *end <= MESSAGE_BYTES_MAX);
     why[..end.last().unwrap_or(0)].to_owned()
 }

@@ -17,10 +17,10 @@ use tokio_util::io::ReaderStream;
 
 use super::{ASK_TIMEOUT, ClusterAccess};
 use crate::{
-    backups::files,
+    backups::{files, schedules::folders},
     listeners::cluster_errors::{internal, not_taken, refused, unreachable},
     peers::wire::{self, Opening, WantChunk},
-    workloads::{snapshots::Snapshots, vm_capture, volume_backups::folders, volume_capture},
+    workloads::{snapshots::Snapshots, vm_capture, volume_capture},
 };
 
 #[async_trait]

@@ -9,7 +9,7 @@ use std::{
 use scp_backend::probe::FolderPlace;
 use scp_model::Digest;
 
-use crate::workloads::volume_backups::folders::inspect_here;
+use crate::backups::schedules::folders::inspect_here;
 
 const NETWORK_FILE_SYSTEMS: [&str; 10] = [
     "nfs",

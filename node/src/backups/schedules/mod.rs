@@ -1,4 +1,4 @@
-//! Runs the schedules of volumes. They capture and save as [targets](crate::backups) do.
+//! The job that runs the schedules of one folder. The [service](super::service) starts and cancels it, as it does a target's jobs.
 //!
 //! ```text
 //!   due, and the folder is here ─▶ claim: ChangeResource with `run` ─▶ each volume: freeze, save, read it back
@@ -13,21 +13,20 @@
 mod erasure;
 pub mod folders;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use scp_backend::{BackupSet, ClusterError, SavedVolume};
-pub use scp_backup::repository;
-use scp_backup::{engine::Tree, keys, restic};
-use scp_host::keys::Keyring;
+use scp_backup::{
+    engine::Tree,
+    keys,
+    repository::{self, Expiry, FolderError, Repository},
+    restic,
+};
 use scp_model::{
     Actor, Command, Digest, Kind, Level, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Timestamp,
     VmId,
-    backup::schedule::{BackupFailure, BackupRun, BackupSchedule, VolumeBackup, VolumeBackups as OfVolume},
+    backup::schedule::{BackupFailure, BackupRun, BackupSchedule, VolumeBackup, VolumeBackups},
     command::ChangeResource,
     compliance::holding::Holding,
     resource::{Of, Resource, Spec},
@@ -35,33 +34,23 @@ use scp_model::{
 };
 use scp_state::{State, backups_due::DueBackup};
 use scp_volume::FrozenVolume;
-use tokio::task::JoinSet;
 
-use self::repository::{Expiry, FolderError, Repository};
-use super::clipped;
-use crate::{
-    backups::{
-        Backups,
-        volumes::{Source, map_of},
-    },
-    consensus::proposer::Proposer,
-    startup::services::Service,
-    workloads::{vm_capture, volume_capture},
+use super::{
+    Backups,
+    volumes::{Source, map_of},
 };
+use crate::workloads::{clipped, vm_capture, volume_capture};
 
-/// Interval at which schedules are checked.
-const INTERVAL: Duration = Duration::from_secs(10);
+/// How long a server leaves a run to better suited ones. It covers two of their rounds of planning.
+const YIELD_PAUSE: Duration = Duration::from_secs(20);
 /// Maximum number of attempts to update a schedule when concurrent updates win.
 const TRIES: usize = 10;
 /// Pause after a failed capture, because the replicas take a moment until they can be frozen again.
 const UNFREEZE_PAUSE: Duration = Duration::from_secs(2);
 
-/// What a node needs for backups of volumes.
-#[derive(Clone)]
-pub struct VolumeBackups {
-    pub proposer: Proposer,
-    pub node: Backups,
-    pub keys: Keyring,
+/// A job that may be cancelled at any point. Its claim then remains until this node runs the schedule again, or is down.
+pub(super) struct ScheduleJob {
+    pub(super) backups: Backups,
 }
 
 /// A volume that is to be saved.
@@ -71,72 +60,21 @@ struct Due {
     captured: Option<FrozenVolume>,
 }
 
-/// The service that starts the runs of [`VolumeBackups`] that are due.
-pub struct BackupRuns {
-    backups: VolumeBackups,
-    /// Repositories that a run is writing to.
-    running: BTreeSet<Digest>,
-    runs: JoinSet<Digest>,
-}
-
-impl Service for BackupRuns {
-    const NAME: &str = "volume-backups";
-
-    async fn reconcile(&mut self) -> anyhow::Result<()> {
-        while let Some(ended) = self.runs.try_join_next() {
-            self.running.remove(&ended.expect("nothing panics in a run"));
+impl ScheduleJob {
+    pub(super) async fn execute(self, schedules: Vec<ResourceId>) {
+        for schedule in schedules {
+            self.run(schedule).boxed().await;
         }
-
-        for (repository, schedules) in self.backups.startable(&self.running) {
-            self.running.insert(repository);
-            let backups = self.backups.clone();
-            self.runs.spawn(async move {
-                for schedule in schedules {
-                    backups.run(schedule).await;
-                }
-                repository
-            });
-        }
-
-        Ok(())
-    }
-
-    async fn wait(&mut self) {
-        tokio::time::sleep(INTERVAL).await;
-    }
-}
-
-impl VolumeBackups {
-    pub fn into_service(self) -> BackupRuns {
-        BackupRuns { backups: self, running: BTreeSet::new(), runs: JoinSet::new() }
     }
 
     fn me(&self) -> NodeId {
-        self.proposer.me()
-    }
-
-    /// Schedules that have something to do, by repository. Each run checks whether its folder is here.
-    fn startable(&self, running: &BTreeSet<Digest>) -> BTreeMap<Digest, Vec<ResourceId>> {
-        let state = self.proposer.published.state();
-        if state.backups.lineage.is_rehearsal || state.awaits_any_takeover() {
-            return BTreeMap::new();
-        }
-
-        let now = self.proposer.clock.now();
-        let mut by_repository = BTreeMap::<Digest, Vec<ResourceId>>::new();
-        for (resource, schedule) in state.schedules_to_run(self.me(), now) {
-            if !running.contains(&schedule.repository) {
-                by_repository.entry(schedule.repository).or_default().push(resource.id);
-            }
-        }
-
-        by_repository
+        self.backups.proposer.me()
     }
 
     /// Whether another server is running a schedule in this repository. Two simultaneous claims can both pass
     /// this check; one run then waits for restic's lock.
     fn is_used_elsewhere(&self, repository: Digest) -> bool {
-        let state = self.proposer.published.state();
+        let state = self.backups.state();
         let sharing =
             state.each::<BackupSchedule>().filter(|(_, schedule)| schedule.repository == repository);
         let mut runs = sharing.filter_map(|(_, schedule)| schedule.run);
@@ -145,28 +83,30 @@ impl VolumeBackups {
 
     /// Whether the data residency rules forbid this server to handle one of the volumes that are due.
     fn is_forbidden_here(&self, resource: &Resource, schedule: &BackupSchedule) -> bool {
-        let state = self.proposer.published.state();
+        let state = self.backups.state();
         let Some(here) = state.nodes.get(&self.me()) else { return false };
-        let mut due = state.backups_due(resource, schedule, self.proposer.clock.now()).into_iter();
+        let mut due = state.backups_due(resource, schedule, self.backups.now()).into_iter();
         due.any(|due| state.forbids(Holding::VolumeBackup(due.resource.id), here, state.time).is_some())
     }
 
     async fn run(&self, id: ResourceId) {
-        let Some((resource, schedule)) = find(&self.proposer.published.state(), id)
-            .map(|(resource, schedule)| (resource.clone(), schedule.clone()))
+        let Some((resource, schedule)) =
+            find(&self.backups.state(), id).map(|(resource, schedule)| (resource.clone(), schedule.clone()))
         else {
             return;
         };
 
         // Give a server that can read volumes, and that the residency rules allow, the chance to run the backup first.
         // If there is none, this run reports why the backup fails.
-        if self.node.engines.volumes.is_none() || self.is_forbidden_here(&resource, &schedule) {
-            tokio::time::sleep(2 * INTERVAL).await;
+        if self.backups.engines.volumes.is_none() || self.is_forbidden_here(&resource, &schedule) {
+            tokio::time::sleep(YIELD_PAUSE).await;
         }
 
         // If this server lacks the city's secret, another server with access to the folder may have it.
-        let is_locked =
-            matches!(keys::of_schedule(&self.keys, &resource, &schedule), Err(keys::Unavailable::Locked(_)));
+        let is_locked = matches!(
+            keys::of_schedule(&self.backups.keyring(), &resource, &schedule),
+            Err(keys::Unavailable::Locked(_))
+        );
 
         let in_folder = restic::watch(None, repository::inspect(&schedule.folder)).await;
         if let Err(error) = &in_folder
@@ -185,14 +125,13 @@ impl VolumeBackups {
             return;
         }
 
-        let run = BackupRun { node: self.me(), since: self.proposer.clock.now() };
+        let run = BackupRun { node: self.me(), since: self.backups.now() };
         let is_claimed = self.record_change(id, |schedule| schedule.run = Some(run)).await;
         if !is_claimed {
             return;
         }
 
-        let is_erased =
-            resource.project.is_some_and(|project| self.proposer.published.state().is_being_erased(project));
+        let is_erased = resource.project.is_some_and(|project| self.backups.state().is_being_erased(project));
         let ended = if is_erased { self.erase(id).await } else { self.save_all(id).await };
         if let Err(error) = ended {
             tracing::warn!(%error, schedule = %id, "a run of backups ended early");
@@ -202,16 +141,16 @@ impl VolumeBackups {
 
     /// Opens a schedule's repository, and reads from it, so that no volume is frozen for a folder that hangs.
     async fn open(&self, resource: &Resource, schedule: &BackupSchedule) -> Result<Repository, FolderError> {
-        let repository = folders::repository_of(&self.node, resource, schedule).await?;
+        let repository = folders::repository_of(&self.backups, resource, schedule).await?;
         repository.engine().snapshot_ids().boxed().await?;
         Ok(repository)
     }
 
     async fn save_all(&self, id: ResourceId) -> Result<(), FolderError> {
-        let state = self.proposer.published.state();
+        let state = self.backups.state();
         let Some((resource, schedule)) = find(&state, id) else { return Ok(()) };
 
-        let now = self.proposer.clock.now();
+        let now = self.backups.now();
         let repository = match self.open(resource, schedule).await {
             Ok(repository) => repository,
             Err(error) => {
@@ -239,7 +178,7 @@ impl VolumeBackups {
 
         let tidied = self.tidy(id, schedule, &repository).await;
         if let Err(FolderError::Failed(why) | FolderError::Hung(why)) = &tidied {
-            let state = self.proposer.published.state();
+            let state = self.backups.state();
             let known = state.spec_of::<BackupSchedule>(id).into_iter().flat_map(|known| &known.volumes);
             // Record the pruning error only for volumes without a failure, so that it does not overwrite the
             // more important reason why a backup failed.
@@ -255,8 +194,8 @@ impl VolumeBackups {
 
     /// Records a failure for all volumes of the schedule that are due.
     async fn fail_due(&self, id: ResourceId, why: &str) {
-        let state = self.proposer.published.state();
-        let now = self.proposer.clock.now();
+        let state = self.backups.state();
+        let now = self.backups.now();
         let Some((resource, schedule)) = find(&state, id) else { return };
         let due: Vec<ResourceId> =
             state.backups_due(resource, schedule, now).iter().map(|due| due.resource.id).collect();
@@ -280,8 +219,8 @@ impl VolumeBackups {
     /// Captures the volumes of a VM at the same instant, if possible.
     async fn capture(&self, vm: VmId, group: &mut [Due]) {
         let volumes: Vec<ResourceId> = group.iter().map(|due| due.volume.volume).collect();
-        let disks = self.proposer.published.state().volumes_of(vm).count() as u64;
-        match vm_capture::freeze(&self.proposer, &self.node.engines, vm, &volumes).boxed().await {
+        let disks = self.backups.state().volumes_of(vm).count() as u64;
+        match vm_capture::freeze(&self.backups.proposer, &self.backups.engines, vm, &volumes).boxed().await {
             Ok(capture) => {
                 let set = Some(BackupSet { vm, consistency: capture.consistency, disks });
                 for (due, disk) in group.iter_mut().zip(capture.frozen) {
@@ -308,7 +247,7 @@ impl VolumeBackups {
         let volume = due.volume.volume;
         let name = due.volume.name.clone();
         let saved = self.save(state, repository, id, due).await;
-        let now = self.proposer.clock.now();
+        let now = self.backups.now();
         match saved {
             Err(FolderError::Busy) => return Err(FolderError::Busy),
             Err(FolderError::Hung(why)) => {
@@ -352,7 +291,8 @@ impl VolumeBackups {
         let (at, frozen) = match due.captured {
             Some(frozen) => (due.volume.at, frozen),
             None => {
-                let captured = volume_capture::freeze(&self.proposer, &self.node.engines, id).boxed().await;
+                let captured =
+                    volume_capture::freeze(&self.backups.proposer, &self.backups.engines, id).boxed().await;
                 captured.map(|captured| (captured.at, captured.frozen)).map_err(failed)?
             }
         };
@@ -376,12 +316,12 @@ impl VolumeBackups {
         schedule: &BackupSchedule,
         repository: &Repository,
     ) -> Result<(), FolderError> {
-        let state = self.proposer.published.state();
+        let state = self.backups.state();
         let known = state.spec_of::<BackupSchedule>(id).map(|known| &known.volumes);
         for (&volume, saved) in known.into_iter().flatten() {
             let is_gone = state.spec_of::<Volume>(volume).is_none();
             let is_by_age = is_gone && !state.may_be_only_copy(saved);
-            let now = self.proposer.clock.now();
+            let now = self.backups.now();
             let expiry = Expiry { every: schedule.every, keep: schedule.keep, now, is_by_age };
             let remaining = repository.forget(id, volume, expiry).boxed().await?;
             if remaining == 0 && is_gone {
@@ -396,7 +336,7 @@ impl VolumeBackups {
     /// preserved.
     async fn record_change(&self, id: ResourceId, change: impl Fn(&mut BackupSchedule)) -> bool {
         for _ in 0..TRIES {
-            let state = self.proposer.published.state();
+            let state = self.backups.state();
             let key = ResourceKey { kind: Kind::BackupSchedule, id };
             let Some(known) = state.resources.get(&key) else { return false };
             let mut schedule =
@@ -413,7 +353,7 @@ impl VolumeBackups {
             let spec = Spec::BackupSchedule(schedule);
             let change = ChangeResource { id, basis: known.generation, spec };
             let command = Command::ChangeResource(Box::new(change));
-            match self.proposer.command(Actor::Leader(self.me()), command).await {
+            match self.backups.proposer.command(Actor::Leader(self.me()), command).await {
                 Ok(answer) => match answer.result {
                     Ok(()) => return true,
                     Err(Rejection::StalePlan { .. }) => {}
@@ -442,7 +382,7 @@ fn is_up(state: &State, node: NodeId) -> bool {
     state.nodes.get(&node).is_some_and(|node| node.is_up())
 }
 
-fn backups_of(schedule: &mut BackupSchedule, volume: ResourceId) -> &mut OfVolume {
+fn backups_of(schedule: &mut BackupSchedule, volume: ResourceId) -> &mut VolumeBackups {
     schedule.volumes.entry(volume).or_default()
 }
 

@@ -23,7 +23,7 @@ use scp_vm::console::ConsoleError;
 use super::share_clients;
 use crate::{
     audit::{self, AuditLog},
-    backups::{Backups, files::FileReader},
+    backups::{Backups, files::FileReader, schedules::folders},
     consensus::proposer::{propose_here, propose_many_here},
     federation::{cities::Cities, vault::Vaults},
     identity::{
@@ -45,9 +45,7 @@ use crate::{
         chunks::{self, Engines},
         disks,
         probes::{self, ProbeCache},
-        reboot, snapshots, upgrade, vm_capture,
-        volume_backups::folders,
-        volume_capture,
+        reboot, snapshots, upgrade, vm_capture, volume_capture,
         volume_checks::compare,
     },
 };
@@ -92,11 +90,6 @@ impl NodeService {
     /// Returns this node's store of encryption keys, or `None` if the service is not open or the node holds no keys.
     pub fn custody(&self) -> Option<Arc<Custody>> {
         self.parts.load().as_ref()?.custody.clone()
-    }
-
-    /// The project keys that this node has.
-    pub fn keyring(&self) -> scp_host::keys::Keyring {
-        self.parts.load().as_ref().map(|parts| parts.keyring()).unwrap_or_default()
     }
 
     /// Starts serving requests for files from backups.
@@ -226,10 +219,6 @@ impl Service for NodeService {
 }
 
 impl Parts {
-    fn keyring(&self) -> scp_host::keys::Keyring {
-        self.admitter.proposer.keyring()
-    }
-
     fn custody(&self) -> Result<&Arc<Custody>, Refusal> {
         self.custody.as_ref().ok_or_else(|| not_found("this server holds no keys"))
     }
@@ -320,9 +309,11 @@ impl Parts {
             PeerRequest::InspectFolder(request) => {
                 request.reply(&folders::inspect_here(&request.folder).await)
             }
-            PeerRequest::PrepareFolder(request) => request.reply(&folders::prepare_here(&request).await),
+            PeerRequest::PrepareFolder(request) => {
+                request.reply(&folders::prepare_here(&*self.backups()?, &request).await)
+            }
             PeerRequest::ListBackups(request) => {
-                request.reply(&folders::list_here(&state(), &self.keyring(), request.schedule).await?)
+                request.reply(&folders::list_here(&*self.backups()?, request.schedule).await?)
             }
         };
 

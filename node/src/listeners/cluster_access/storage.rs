@@ -17,10 +17,10 @@ use tokio_util::io::ReaderStream;
 
 use super::{ASK_TIMEOUT, ClusterAccess};
 use crate::{
-    backups::files,
+    backups::{files, schedules::folders},
     listeners::cluster_errors::{internal, not_taken, refused, unreachable},
     peers::wire::{self, Opening, WantChunk},
-    workloads::{snapshots::Snapshots, vm_capture, volume_backups::folders, volume_capture},
+    workloads::{snapshots::Snapshots, vm_capture, volume_capture},
 };
 
 #[async_trait]
@@ -104,11 +104,13 @@ impl Storage for ClusterAccess {
     }
 
     async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError> {
-        folders::open(&self.proposer, self.service.custody(), order).await
+        let backups = self.service.backups().map_err(refused)?;
+        folders::open(&backups, self.service.custody(), order).await
     }
 
     async fn backups(&self, schedule: ResourceId) -> Result<Vec<SavedVolume>, ClusterError> {
-        folders::list(&self.proposer, &self.service.keyring(), schedule).await
+        let backups = self.service.backups().map_err(refused)?;
+        folders::list(&backups, schedule).await
     }
 
     async fn read_backup_files(

@@ -23,6 +23,8 @@ services:
     command: httpd -f -p 9000 -h /pages
     volumes: [./pages:/pages:ro]
     extra_hosts: [ledger=192.0.2.7]
+    shm_size: 20m
+    sysctls: [net.core.somaxconn=777, kernel.shmmni=555]
     networks: [inner]
     healthcheck: {test: 'wget -qO- http://127.0.0.1:9000/', interval: 1s}
   setup:

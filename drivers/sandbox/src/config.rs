@@ -58,10 +58,10 @@ fn tmpfs_size(memory_mib: u64) -> String {
     format!("size={}m", (memory_mib / 4).max(64))
 }
 
-fn kernel_mounts(memory_mib: u64) -> Vec<Value> {
+fn kernel_mounts(shm_size: &str) -> Vec<Value> {
     vec![
         mount("/proc", "proc", "proc", &["nosuid", "noexec", "nodev"]),
-        mount("/dev", "tmpfs", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=64k"]),
+        mount("/dev", "tmpfs", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=64m"]),
         // Terminals belong to the group `tty`, which is 5 in every distribution.
         mount(
             "/dev/pts",
@@ -70,12 +70,7 @@ fn kernel_mounts(memory_mib: u64) -> Vec<Value> {
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
         ),
         // PostgreSQL's parallel queries need `/dev/shm`.
-        mount(
-            "/dev/shm",
-            "tmpfs",
-            "shm",
-            &["nosuid", "noexec", "nodev", "mode=1777", &tmpfs_size(memory_mib)],
-        ),
+        mount("/dev/shm", "tmpfs", "shm", &["nosuid", "noexec", "nodev", "mode=1777", shm_size]),
     ]
 }
 
@@ -107,7 +102,7 @@ fn mounts(sandbox: &Sandbox) -> Vec<Value> {
         data_options.push("noexec");
     }
 
-    let mut mounts = kernel_mounts(sandbox.memory_mib);
+    let mut mounts = kernel_mounts(&tmpfs_size(sandbox.memory_mib));
     mounts.extend([
         cgroup_mount(),
         mount("/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", &tmpfs_size(sandbox.memory_mib)]),
@@ -181,7 +176,8 @@ pub(crate) fn config(sandbox: &Sandbox, root: &Path, binds: &[Bind], writable: &
 
 pub(crate) fn custom(sandbox: &Custom) -> io::Result<Value> {
     let Custom { ref name, first_id, memory_mib, vcpus, .. } = *sandbox;
-    let mut mounts = kernel_mounts(memory_mib);
+    let shm_size = sandbox.shm_mib.map_or_else(|| tmpfs_size(memory_mib), |mib| format!("size={mib}m"));
+    let mut mounts = kernel_mounts(&shm_size);
     if has_message_queues() {
         mounts.push(mount("/dev/mqueue", "mqueue", "mqueue", &["nosuid", "noexec", "nodev"]));
     }

@@ -39,6 +39,8 @@ pub struct Custom {
     /// The first of the sandbox's [`crate::IDS`] user ids.
     pub first_id: u32,
     pub memory_mib: u64,
+    /// The size of `/dev/shm`, whose files count against `memory_mib`. By default it is a quarter of that.
+    pub shm_mib: Option<u64>,
     pub vcpus: u64,
     /// The directory that becomes `/`, with its nested mounts. It is writable where its permissions allow,
     /// and has the directories `proc` and `dev`, and a mount point for each bind. It has `sys/fs/cgroup`, unless a bind provides that.

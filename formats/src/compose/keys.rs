@@ -40,10 +40,7 @@ pub(super) const SERVICE: Table = &[
          mem_reservation mem_swappiness memswap_limit oom_kill_disable oom_score_adj pids_limit storage_opt",
         LIMITS,
     ),
-    (
-        "cap_drop security_opt ulimits sysctls shm_size group_add",
-        Warned(texts::all_sandboxes_have_same_restrictions),
-    ),
+    ("cap_drop security_opt ulimits group_add", Warned(texts::all_sandboxes_have_same_restrictions)),
     ("dns dns_opt dns_search", Warned(texts::services_use_dns_project_network)),
     ("external_links", Refused(texts::remove_give_service_address_or)),
     ("network_mode", Refused(texts::remove_services_reach_each_other)),

@@ -11,6 +11,7 @@
 
 mod composition;
 mod database;
+mod kernel;
 mod keys;
 mod labels;
 mod memory;

@@ -42,6 +42,7 @@ impl Reader<'_> {
         if let Some((variable, hosts)) = extra_hosts(keys.remove("extra_hosts"), &mut self.report) {
             env.insert(variable, hosts);
         }
+        env.extend(super::kernel::variables(&mut keys, &mut self.report));
 
         if let Some(hostname) = keys.get("hostname").and_then(Node::text).filter(|text| !text.is_empty()) {
             env.entry("HOSTNAME".into()).or_insert_with(|| hostname.to_owned());

@@ -281,7 +281,7 @@ impl Node {
                     hosts.into_iter().flat_map(|(host, addresses)| Self::host_items(&host, addresses));
                 Value::List(items.collect())
             }
-            ("environment" | "depends_on" | "networks" | "labels", Value::List(items))
+            ("environment" | "depends_on" | "networks" | "labels" | "sysctls", Value::List(items))
                 if items.iter().all(|item| item.text().is_some()) =>
             {
                 Value::Map(items.iter().map(Self::entry).collect())

@@ -51,6 +51,8 @@ scp_model::catalogue! {
     each_push_pulls_images() = "each push pulls the images";
     images_pulled_for_servers_processors() = "images are pulled for the servers' processors";
     all_sandboxes_have_same_restrictions() = "all sandboxes have the same restrictions";
+    size_of_shared_memory() = "a size of at most 64g, such as 256m";
+    sysctl_cannot_be_set(name) = "{name} is ignored, because a service cannot set it";
     services_use_dns_project_network() = "services use the DNS of the project's network";
     remove_give_service_address_or() = "Remove it, and give the service an address or a name in DNS";
     remove_services_reach_each_other() = "Remove it: services reach each other by name";

@@ -15,6 +15,7 @@ pub(crate) mod group;
 mod guard;
 mod health;
 mod image;
+mod kernel;
 mod left_behind;
 mod load;
 mod mail;
@@ -303,6 +304,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
     let entry_point = image::EntryPoint::of(instance, &files);
     let first = entry_point.is_some().then_some(&launch.process);
     let sandbox = Sandbox::create(instance, files.binds, first).await.context("cannot create the sandbox")?;
+    kernel::set_sysctls(spec, sandbox.first()).await?;
 
     if spec.order.card.is_some() {
         network::wait_for_carrier(spec.order.key).await?;

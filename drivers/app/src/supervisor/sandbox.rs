@@ -120,6 +120,7 @@ impl Sandbox {
             hostname: instance.spec.hostname().to_owned(),
             first_id: instance.spec.first_id,
             memory_mib: order.memory_mib,
+            shm_mib: super::kernel::shm_mib(order)?,
             vcpus: order.vcpus.max(1),
             root: paths.root(),
             binds,

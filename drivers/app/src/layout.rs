@@ -277,6 +277,11 @@ impl Paths {
         self.run.join("memory")
     }
 
+    /// Holds a message if the kernel has killed a process of the service. Unlike the service's own files, it outlasts a restart.
+    pub(crate) fn memory_kill(&self, service: &Name) -> PathBuf {
+        self.run.join(format!("memory-kill.{service}"))
+    }
+
     pub(crate) fn spec(&self) -> PathBuf {
         self.run.join("spec.json")
     }

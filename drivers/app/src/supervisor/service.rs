@@ -59,7 +59,13 @@ async fn run(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun
     let mut running = prepared.sandbox.start(&prepared.launch.process).await?;
     instance.report(&InstanceRun::Starting)?;
     tokio::select! {
-        exit = running.exit() => Ok(outcome(exit.code, exit.cause(texts::the_process_ended, texts::process_exited))),
+        exit = running.exit() => {
+            // An entry point's script may end with status 0 after its server was killed.
+            if running.ran_out_of_memory() {
+                record_memory_kill(instance);
+            }
+            Ok(outcome(exit.code, exit.cause(texts::the_process_ended, texts::process_exited)))
+        }
         never = watch(instance, prepared) => match never {},
         never = patience::note_progress(instance, prepared), if is_one_shot(&instance.spec.order) => match never {},
     }
@@ -72,8 +78,27 @@ fn is_one_shot(order: &EnsureInstance) -> bool {
     services.any(|service| service.depends_on.get(name) == Some(&StartCondition::Completed))
 }
 
+/// Logs that the kernel has killed a process, and leaves that as the service's message until the instance is replaced.
+fn record_memory_kill(instance: &Instance) {
+    let Some(service) = instance.spec.member() else { return };
+    let message = format!("a process {}", instance.out_of_memory());
+    instance.log.note(&message);
+
+    // Errors are ignored, because the log has the message too.
+    let _ = scp_host::file::replace(&instance.common_paths().memory_kill(service), message.as_bytes());
+}
+
+/// Publishes the memory that the service uses. Also notices when the kernel kills a process that the first one survives.
 async fn measure(instance: &Instance, prepared: &Prepared) -> Infallible {
+    let mut known_kills = 0;
     loop {
+        // `web::serve` watches the application's own process.
+        let kills = prepared.sandbox.oom_kills();
+        if kills > known_kills && instance.spec.order.own_service().is_some() {
+            known_kills = kills;
+            record_memory_kill(instance);
+        }
+
         if let Some(bytes) = prepared.sandbox.group().memory_bytes() {
             // Errors are ignored, because the value is only displayed.
             let _ = scp_host::file::replace(&instance.paths.memory(), (bytes >> 20).to_string().as_bytes());
@@ -105,6 +130,7 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
     let (interval, tolerance) = image_check
         .map_or((silence / CHECKS_IN_SILENCE, silence / 3), |check| (check.interval, check.fails_after));
     let mut is_first = true;
+    let mut kills_when_healthy = 0;
     loop {
         // During startup, the check needs a healthy response. Afterwards any response suffices, even an error
         // page, as for other applications.
@@ -119,6 +145,9 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
         };
 
         if is_late {
+            if prepared.sandbox.oom_kills() > kills_when_healthy {
+                why = why.semicolon(&texts::it_ended(&instance.out_of_memory()));
+            }
             report(instance, Some(&why));
             loop {
                 let passed = until_passed(instance, prepared, is_enough, depth, &mut why);
@@ -132,6 +161,7 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
             report(instance, None);
         }
         is_first = false;
+        kills_when_healthy = prepared.sandbox.oom_kills();
         sleep(interval.max(BAD_INTERVAL)).await;
     }
 }

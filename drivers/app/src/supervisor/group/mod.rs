@@ -208,6 +208,9 @@ impl Group<'_> {
             let memory = self.instance.paths.service(fact.name.as_str()).memory();
             fact.memory_used_mib = read_json(&memory).ok().flatten();
             fact.image = self.images.get(&fact.name).cloned();
+            if fact.message.is_none() {
+                fact.message = fs::read_to_string(self.instance.paths.memory_kill(&fact.name)).ok();
+            }
         }
         facts
     }

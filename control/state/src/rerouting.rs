@@ -1,5 +1,5 @@
-//! Describes changes to the city's mail relay, outbound proxy, package mirrors and runtimes. Such a change is a
-//! *rerouting*: it alters where every project's mail passes, or where its code comes from.
+//! Describes changes to the city's mail relay, outbound proxy, package mirrors, runtimes and trusted CAs. Such a change is a
+//! *rerouting*: it alters where every project's mail passes, where its code comes from, or whom it trusts.
 
 use std::collections::BTreeSet;
 
@@ -58,6 +58,7 @@ impl State {
             }
         }
 
+        changes.extend(describe_trust_changes(before, after));
         changes.extend(describe_mirror_changes(before, after));
         changes.extend(self.describe_runtime_changes(before, after));
         changes
@@ -86,6 +87,19 @@ impl State {
 
         changes
     }
+}
+
+fn describe_trust_changes(before: &AppSettings, after: &AppSettings) -> Vec<Message> {
+    let mut changes = Vec::new();
+    for (name, pem) in &after.trusted_cas {
+        if before.trusted_cas.get(name) != Some(pem) {
+            changes.push(message::trust_app_authority(name, digest_of(pem)));
+        }
+    }
+
+    let removed = before.trusted_cas.keys().filter(|name| !after.trusted_cas.contains_key(*name));
+    changes.extend(removed.map(message::distrust_app_authority));
+    changes
 }
 
 fn describe_mirror_changes(before: &AppSettings, after: &AppSettings) -> Vec<Message> {

@@ -205,9 +205,9 @@ fn parse_hosts(list: &[String]) -> Result<Vec<String>, Text> {
     list.iter().map(|item| item.trim()).filter(|item| !item.is_empty()).map(read).collect()
 }
 
-/// Validates the proxy's CA certificate; returns `None` for an empty text. A private key is rejected, because every tenant can
+/// Validates a file of CA certificates; returns `None` for an empty text. A private key is rejected, because every tenant can
 /// read this setting. Including one is an easy mistake, since Squid stores the certificate and key in one file.
-fn parse_authority(pem: &str) -> Result<Option<String>, Text> {
+pub(super) fn parse_authority(pem: &str) -> Result<Option<String>, Text> {
     if pem.is_empty() {
         return Ok(None);
     }

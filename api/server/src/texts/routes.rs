@@ -169,6 +169,7 @@ scp_model::catalogue! {
     needed_for_sender() = "is needed for a sender";
     needed_with_relay() = "is needed with a relay";
     debian_mirror_cannot_have_login() = "a Debian mirror cannot have a login";
+    no_trusted_ca_has_name(name) = "no trusted CA has the name {name}";
 
     needed_for_other_settings_acme() = "is needed for the other settings of ACME";
     not_assigned(name) = "{name} is not assigned";

@@ -319,6 +319,7 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
         http_port: settings.http_port,
         https_port: settings.https_port,
         trusted_proxies: settings.trusted_proxies.iter().map(ToString::to_string).collect(),
+        trusted_cas: super::certificates::trusted_cas(settings),
         address: settings.address.map(|(_, address)| address.to_string()),
         address_on: settings.address.and(state.apps.router_node).map(|node| node_reference(state, node)),
         router_addresses: router_addresses(state),

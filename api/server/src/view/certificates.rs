@@ -60,6 +60,22 @@ pub(super) fn wildcard_order(settings: &AppSettings) -> Option<v1::Certificate> 
     })
 }
 
+pub(super) fn trusted_cas(settings: &AppSettings) -> Vec<v1::TrustedCa> {
+    let mut all = Vec::new();
+    for (name, pem) in &settings.trusted_cas {
+        for der in CertificateDer::pem_slice_iter(pem.as_bytes()).flatten() {
+            let Some(certificate) = parse(&der) else { continue };
+            let expires_s = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or_default();
+            all.push(v1::TrustedCa {
+                name: name.to_string(),
+                subject: certificate.subject().to_string().replace(char::is_control, "?"),
+                expires_at: Timestamp(expires_s * 1000).into(),
+            });
+        }
+    }
+    all
+}
+
 pub(super) fn dns_server(updates: &DnsUpdates) -> String {
     let DnsUpdates { host, port, .. } = updates;
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }

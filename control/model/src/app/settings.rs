@@ -88,6 +88,9 @@ pub struct AppSettings {
     /// The proxies in front of the router whose `X-Forwarded-For` and `X-Forwarded-Proto` it accepts.
     #[serde(default, with = "Since::<4>")]
     pub trusted_proxies: BTreeSet<IpRange>,
+    /// Further CAs that all applications and builds trust, as PEM, by a name that the administrator has chosen.
+    #[serde(default, with = "Since::<5>")]
+    pub trusted_cas: BTreeMap<Name, String>,
 }
 
 impl AppSettings {
@@ -124,6 +127,7 @@ impl Default for AppSettings {
             https_port: 443,
             wants_address: true,
             trusted_proxies: BTreeSet::new(),
+            trusted_cas: BTreeMap::new(),
             address: None,
             mail: None,
             acme: None,

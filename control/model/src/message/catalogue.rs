@@ -140,6 +140,8 @@ crate::catalogue! {
     set_proxy_build_domains(domains) = "let the proxy resolve {domains} for builds";
     trust_proxy_authority(digest) = "trust the CA file with SHA-256 {digest} for all outbound connections";
     remove_outbound_proxy() = "remove the outbound proxy";
+    trust_app_authority(name, digest) = "trust the CA file {name} with SHA-256 {digest} in all applications";
+    distrust_app_authority(name) = "stop trusting the CA file {name} in applications";
     set_mirror(manager, url) = "fetch {manager} packages from {url}";
     remove_mirror(manager) = "fetch {manager} packages from the public registry";
     set_runtime(runtime, digest) = "run runtime {runtime} from SHA-256 {digest}";

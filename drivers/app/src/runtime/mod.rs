@@ -25,7 +25,7 @@ use crate::{
     job::image::ImageConfig,
     layout::Spec,
     neighbours::{OTHER_SERVICES, serves_http},
-    supervisor::{city::CA_BUNDLE, tls::Identity},
+    supervisor::{city::trust_variables, tls::Identity},
     tree::relative,
 };
 
@@ -195,10 +195,7 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
     }
     defaults.extend([("HOME", site.spec.home()), ("USER", "user")]);
 
-    let trust = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS", "PIP_CERT"];
-    defaults.extend(trust.map(|name| (name, CA_BUNDLE)));
-    // With GnuTLS, libldap ignores `SSL_CERT_FILE`.
-    defaults.push(("LDAPTLS_CACERT", CA_BUNDLE));
+    defaults.extend(trust_variables(order));
 
     if matches!(order.work, Work::Terminal { .. }) {
         defaults.push(("TERM", "xterm"));

@@ -1,9 +1,9 @@
 //! The files in a sandbox that depend on the city's settings: trusted certificates, and `sendmail`.
 
-use std::{fs, io, os::unix::fs::MetadataExt, sync::Arc};
+use std::{fs, io, os::unix::fs::MetadataExt, path::Path, sync::Arc};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject};
-use scp_model::app::Runtime;
+use scp_model::app::{Runtime, order::EnsureInstance};
 use sha1::{Digest, Sha1};
 
 use super::Instance;
@@ -16,8 +16,41 @@ use crate::{
 /// Path of the CA bundle inside a sandbox.
 pub(crate) const CA_BUNDLE: &str = "/run/scp/ca-certificates.crt";
 const SYSTEM_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
+/// Where images have their own bundle: as in Debian and Alpine, or as in Fedora.
+const IMAGE_BUNDLES: [&str; 2] = [SYSTEM_BUNDLE, "/etc/pki/tls/certs/ca-bundle.crt"];
 /// Name of the copy of the image's original CA bundle.
 const IMAGE_BUNDLE: &str = "image-certificates.crt";
+
+/// The variables that lead programs to the platform's bundle. An image's and the application's variables override them.
+pub(crate) fn trust_variables(order: &EnsureInstance) -> Vec<(&'static str, &'static str)> {
+    if mount_targets(order).any(|target| IMAGE_BUNDLES.iter().any(|path| Path::new(path).starts_with(target)))
+    {
+        return Vec::new();
+    }
+
+    let mut names =
+        vec!["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS", "PIP_CERT"];
+    // With GnuTLS, libldap ignores `SSL_CERT_FILE`. Its own variable would override an image's `ldap.conf`.
+    if order.program.runtime != Runtime::Oci {
+        names.push("LDAPTLS_CACERT");
+    }
+    names.into_iter().map(|name| (name, CA_BUNDLE)).collect()
+}
+
+fn mount_targets(order: &EnsureInstance) -> impl Iterator<Item = &Path> {
+    order.own_service().into_iter().flat_map(|service| service.mounts.keys()).map(Path::new)
+}
+
+/// Makes the system's bundle a link to the platform's, unless the service mounts its own file there.
+fn link_system_bundle(order: &EnsureInstance, root: &Tree) -> io::Result<()> {
+    if !mount_targets(order).any(|target| target == Path::new(SYSTEM_BUNDLE)) {
+        return root.link(SYSTEM_BUNDLE, CA_BUNDLE);
+    }
+
+    // The mount would follow the link of an earlier start.
+    let (_dir, entry) = root.entry(SYSTEM_BUNDLE)?;
+    if entry.is_symlink() { fs::remove_file(entry) } else { Ok(()) }
+}
 
 pub(super) fn read(instance: &Instance) -> City {
     let mut city: City = read_json(&instance.spec.config.city()).ok().flatten().unwrap_or_default();
@@ -31,13 +64,13 @@ pub(super) fn read(instance: &Instance) -> City {
 pub(super) fn follow(instance: &Arc<Instance>, files: &Filesystem) -> io::Result<()> {
     // Read the CA bundle from the unmodified image, because in a persistent root directory an earlier start
     // has replaced it with a symlink.
-    let read_original = || Tree::rooted(&files.package, None)?.read(SYSTEM_BUNDLE);
     if files.image.is_some()
-        && let Ok(bundle) = read_original()
+        && let Ok(original) = Tree::rooted(&files.package, None)
+        && let Some(bundle) = IMAGE_BUNDLES.iter().find_map(|path| original.read(path).ok())
     {
         files.platform.write(IMAGE_BUNDLE, bundle, 0o644)?;
     }
-    files.root.link(SYSTEM_BUNDLE, CA_BUNDLE)?;
+    link_system_bundle(&instance.spec.order, &files.root)?;
 
     if instance.spec.order.program.runtime == Runtime::Java {
         files.root.link("/etc/ssl/certs/java/cacerts", &format!("{PLATFORM_DIR}/cacerts"))?;
@@ -70,7 +103,7 @@ fn write(instance: &Instance, platform: &Tree) -> io::Result<()> {
     let system_bundle = fs::read_to_string(SYSTEM_BUNDLE).unwrap_or_default();
     let image_bundle = platform.read(IMAGE_BUNDLE).unwrap_or_default();
     let bundle = [system_bundle.as_str(), &image_bundle, &city.ca_pem].join("\n");
-    if order.program.runtime == Runtime::Java {
+    if matches!(order.program.runtime, Runtime::Java | Runtime::Oci) {
         platform.write("cacerts", java_key_store(&bundle), 0o644)?;
     }
     platform.write("ca-certificates.crt", bundle, 0o644)?;

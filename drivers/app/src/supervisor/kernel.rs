@@ -23,7 +23,7 @@ fn own_variable<'a>(order: &'a EnsureInstance, name: &str) -> Option<&'a str> {
 
 pub(super) fn shm_mib(order: &EnsureInstance) -> io::Result<Option<u64>> {
     let Some(text) = own_variable(order, SHM_VARIABLE) else { return Ok(None) };
-    match text.parse() {
+    match text.parse::<u64>() {
         Ok(mib @ 1..=SHM_MIB_MAX) => Ok(Some(mib)),
         _ => Err(io::Error::other(format!("{SHM_VARIABLE} must be a number from 1 to {SHM_MIB_MAX}"))),
     }

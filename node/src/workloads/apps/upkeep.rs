@@ -80,6 +80,7 @@ impl Upkeep {
         }
 
         let authorities = self.ca_pem.iter().chain(proxy.iter().flat_map(|proxy| &proxy.authority));
+        let authorities = authorities.chain(state.app_settings().trusted_cas.values());
         let ca_pem = authorities.map(String::as_str).collect::<Vec<_>>().join("\n");
         let mail = state.app_settings().mail.clone();
         let proxy_exceptions = proxy.map(|proxy| proxy.exceptions);

@@ -384,6 +384,13 @@ export const texts = {
     "Για δίκτυα με πρόσβαση στο διαδίκτυο μόνο μέσω HTTP proxy.",
   ],
   "CA certificate": ["Certificado da AC", "Certificado de la CA", "Πιστοποιητικό CA"],
+  "Trusted CAs": ["AC de confiança", "CA de confianza", "Έμπιστες CA"],
+  "Trust a CA": ["Confiar numa AC", "Confiar en una CA", "Προσθήκη έμπιστης CA"],
+  "All applications trust these, besides the public CAs and the city's own.": [
+    "Todas as aplicações confiam nestas, além das AC públicas e da AC da cidade.",
+    "Todas las aplicaciones confían en estas, además de las CA públicas y la de la ciudad.",
+    "Όλες οι εφαρμογές τις εμπιστεύονται, μαζί με τις δημόσιες CA και την CA της πόλης.",
+  ],
   "Package mirrors": ["Espelhos de pacotes", "Espejos de paquetes", "Καθρέφτες πακέτων"],
   "Add a network card": ["Adicionar uma placa de rede", "Añadir una tarjeta de red", "Προσθήκη κάρτας δικτύου"],
   "Members of the group": ["Membros do grupo", "Miembros del grupo", "Μέλη της ομάδας"],

@@ -11,6 +11,7 @@ import { Panel } from "../../ui/Panel";
 import { Facts } from "../../ui/parts";
 import { Table } from "../../ui/Table";
 import { APP_SETTINGS, type SettingsProps, settingsCall } from "./shared";
+import { TrustedCas } from "./trust";
 
 type ProxyValues = Values<"url" | "user" | "password" | "ca"> & Record<"exceptions" | "build_domains", string[]>;
 
@@ -122,6 +123,7 @@ export function ProxySettings({ now }: SettingsProps) {
       <Panel title={t("Package mirrors")} actions={[setMirrors()]}>
         <Facts of={MIRRORS.map(([key, name]) => [name, now.registries[key] ?? t("Default")])} />
       </Panel>
+      <TrustedCas now={now} />
     </>
   );
 }

@@ -220,6 +220,9 @@ pub struct AppSettings {
     /// The proxies in front whose `X-Forwarded-For` and `X-Forwarded-Proto` the router accepts.
     #[serde(default)]
     pub trusted_proxies: Vec<String>,
+    /// The further CAs that all applications trust.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trusted_cas: Vec<TrustedCa>,
     /// The router's floating IP.
     pub address: Option<String>,
     /// The node that answers at the router's floating IP.
@@ -249,6 +252,15 @@ pub struct AppSettings {
     /// Registries by package manager, without passwords.
     pub registries: BTreeMap<String, String>,
     pub runtimes: Vec<AppRuntime>,
+}
+
+/// One certificate of a file of CAs that applications trust.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TrustedCa {
+    /// The name under which the file was added.
+    pub name: String,
+    pub subject: String,
+    pub expires_at: Time,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -297,6 +309,9 @@ pub struct AppSettingsChange {
     /// Addresses or networks of the trusted proxies. Replaces the previous list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trusted_proxies: Option<Vec<String>>,
+    /// Adds or replaces CAs that all applications trust: PEM by name. An empty text removes that name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub trusted_cas: BTreeMap<String, String>,
     /// An address of an external network, `auto` or `none`.
     pub address: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

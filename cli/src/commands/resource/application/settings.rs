@@ -1,6 +1,6 @@
 //! `scpctl app settings`: the settings for all applications of the city.
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use scp_client::v1::{AppSettings, AppSettingsChange, CertificateFiles};
 
@@ -41,6 +41,9 @@ struct Args {
     /// The proxies in front of the router, which state each client's address and scheme; replaces the present ones; '' for none
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     trusted_proxy: Option<Vec<String>>,
+    /// A file of CA certificates that all applications trust, under a name of your choice; NAME= removes it
+    #[arg(long, value_name = "NAME=FILE", value_parser = quantity::assignment)]
+    trust_ca: Vec<(String, String)>,
     /// The router's floating IP: an address of an external network, auto or none
     #[arg(long)]
     address: Option<String>,
@@ -113,6 +116,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 async fn set(args: &Args, app: &App) -> Result<()> {
     let read = |path: &str| files::text(Path::new(path), PEM_BYTES_MAX);
+    let mut trusted_cas = BTreeMap::new();
+    for (name, path) in &args.trust_ca {
+        trusted_cas.insert(name.clone(), crate::commands::city::outbound::pem(path)?);
+    }
+
     let change = AppSettingsChange {
         domain: args.domain.clone(),
         wildcard: args.wildcard.read()?.or(args.no_certificate.then(CertificateFiles::default)),
@@ -122,6 +130,7 @@ async fn set(args: &Args, app: &App) -> Result<()> {
             .trusted_proxy
             .as_ref()
             .map(|proxies| proxies.iter().filter(|proxy| !proxy.is_empty()).cloned().collect()),
+        trusted_cas,
         address: args.address.clone(),
         mail_relay: match args.mail_relay.as_deref() {
             Some("-") => Some(read("-")?.trim().into()),
@@ -181,6 +190,8 @@ fn show(settings: &AppSettings) -> String {
     let names = settings.acme_names.iter().map(|(name, project)| format!("{name}={}", project.name));
     let holder = settings.address_on.as_ref().map(|node| format!(" (floating, on {})", node.name));
     let registries = settings.registries.iter().map(|(manager, url)| format!("{manager}={url}"));
+    let trusted_cas =
+        settings.trusted_cas.iter().map(|ca| format!("{}: {}, until {}", ca.name, ca.subject, ca.expires_at));
     let runtimes = settings
         .runtimes
         .iter()
@@ -193,6 +204,7 @@ fn show(settings: &AppSettings) -> String {
         ("http port", settings.http_port.to_string()),
         ("https port", settings.https_port.to_string()),
         ("trusted proxies", settings.trusted_proxies.join(", ")),
+        ("trusted CAs", trusted_cas.collect::<Vec<_>>().join("\n")),
         ("mail relay", text(&settings.mail_relay)),
         ("mail sender", text(&settings.mail_sender)),
         ("mail From:", if settings.mail_rewrite_from { "rewritten" } else { "unchanged" }.into()),

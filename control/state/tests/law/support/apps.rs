@@ -360,6 +360,7 @@ pub fn settings(world: &mut World, line: &Line<'_>) -> AppSettings {
             .map(|it| it.parse().expect("a range"))
             .collect(),
         https_port: line.setting("https").map_or(443, number),
+        trusted_cas: line.setting("trust-ca").map(|ca| (name(ca), "pem".into())).into_iter().collect(),
         roots: line.setting("root").map(root).into_iter().collect(),
         mail: line.setting("relay").map(|url| MailRelay {
             rewrites_from: line.setting("rewrite-from").is_some(),

@@ -112,6 +112,7 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
     set_mail(&mut settings, &body, &mut invalid);
     acme::set(&call, &mut settings, &body, &mut invalid);
     set_sources(&mut settings, &body, &mut invalid);
+    set_trusted_cas(&mut settings, &body, &mut invalid);
     invalid.finish()?;
 
     if call.is_dry_run() {
@@ -229,6 +230,20 @@ fn set_mail(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &
 
     if let Some(relay) = &mut settings.mail {
         outbound::set_mail_options(relay, before, body, invalid);
+    }
+}
+
+fn set_trusted_cas(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &mut Invalid) {
+    for (name, text) in &body.trusted_cas {
+        let Some(name) = invalid.take("trusted_cas", Name::new(name)) else { continue };
+        match invalid.take("trusted_cas", outbound::parse_authority(text)) {
+            Some(Some(pem)) => _ = settings.trusted_cas.insert(name, pem),
+            Some(None) => {
+                let was_trusted = settings.trusted_cas.remove(&name).is_some();
+                invalid.check(was_trusted, "trusted_cas", texts::no_trusted_ca_has_name(&name));
+            }
+            None => {}
+        }
     }
 }
 

@@ -127,7 +127,7 @@ impl Round<'_> {
         // An image is also in use if it is in the CD drive of a VM that is migrating to this node.
         self.state.derived.image_users_on.contains_key(&(image, self.me))
             || self.state.arrivals_on(self.me).any(|(vm, _)| vm.spec.hardware.cd_drive.image() == Some(image))
-            || self.is_merge_base(image)
+            || self.is_base_archive(image)
     }
 
     fn image_missing(&mut self, image: &Image, replica: Option<&ReplicaStatus>) {

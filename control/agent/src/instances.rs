@@ -77,7 +77,7 @@ impl Round<'_> {
         app: AppRecord<'_>,
         instance: &Instance,
     ) -> Option<InstanceRun> {
-        let base = merge_base(app, instance).filter(|base| self.can_fetch(*base));
+        let base = base_archive(app, instance).filter(|base| self.can_fetch(*base));
         let missing: Vec<ImageId> = instance
             .archives
             .iter()
@@ -104,12 +104,12 @@ impl Round<'_> {
         has_source && !has_failed && self.hold.is_none()
     }
 
-    /// Whether an instance on this node merges against this archive.
-    pub(crate) fn is_merge_base(&self, image: ImageId) -> bool {
+    /// Whether an instance on this node has this archive as its [base](base_archive).
+    pub(crate) fn is_base_archive(&self, image: ImageId) -> bool {
         self.state.units_on(self.me).any(|unit| {
             let Unit::Instance(key) = unit else { return false };
             let found = self.state.app(key.app).zip(self.state.instance(key));
-            found.is_some_and(|(app, instance)| merge_base(app, instance) == Some(image))
+            found.is_some_and(|(app, instance)| base_archive(app, instance) == Some(image))
         })
     }
 
@@ -125,10 +125,16 @@ impl Round<'_> {
     }
 }
 
-/// The live release's package, if `instance` stages another package that may be merged with it by lines.
-fn merge_base(app: AppRecord<'_>, instance: &Instance) -> Option<ImageId> {
+/// The live release's code, if `instance` stages another package that may be merged with it by lines, or pulls images that may
+/// share layers with it.
+fn base_archive(app: AppRecord<'_>, instance: &Instance) -> Option<ImageId> {
     let live = app.status.releases.get(&app.status.live?)?;
     let next = app.status.releases.get(&instance.release)?;
+    if instance.job == Job::Build {
+        let has_layers = live.template.program.runtime == Runtime::Oci;
+        return if has_layers && next.template.program.is_pulled() { live.code } else { None };
+    }
+
     let has_package =
         |template: &Template| template.program.runtime != Runtime::Oci && !template.program.is_composed();
 
@@ -216,7 +222,7 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
         persistence,
         service,
         merge: if matches!(instance.job, Job::Task(_)) { None } else { merge },
-        base: merge_base(app, instance).as_ref().and_then(digest),
+        base: base_archive(app, instance).as_ref().and_then(digest),
         is_isolated: state.proof_of(Subject::Resource(app.resource.key())).is_some(),
         is_quiet: state.is_instance_quiet(key),
         is_unconfirmed: app.is_unconfirmed(instance.release),

@@ -122,6 +122,14 @@ fn describe_mirror_changes(before: &AppSettings, after: &AppSettings) -> Vec<Mes
             None => message::remove_mirror(manager),
         });
     }
+
+    for (registry, url) in &new.images {
+        if old.images.get(registry) != Some(url) {
+            changes.push(message::set_image_mirror(registry, url));
+        }
+    }
+    let removed = old.images.keys().filter(|registry| !new.images.contains_key(*registry));
+    changes.extend(removed.map(message::remove_image_mirror));
     changes
 }
 

@@ -344,7 +344,7 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
             .collect(),
         acme_wildcard: super::certificates::wildcard_order(settings),
         acme_contact: acme.and_then(|acme| acme.contact.clone()),
-        registries: registries.collect(),
+        registries: registries.chain(from.images.clone()).collect(),
         runtimes: super::runtimes::list(state, now),
     }
 }

@@ -54,7 +54,7 @@ pub struct EnsureInstance {
     /// conflict policy. If `None`, the files are used as they are.
     #[serde(default)]
     pub merge: Option<Conflicts>,
-    /// For [`Work::Stage`], the digest of the live release's code, from which texts are merged by lines.
+    /// The digest of the live release's code. [`Work::Stage`] merges texts from it by lines, and a pull reuses its layers.
     #[serde(default)]
     pub base: Option<Digest>,
     /// The instance belongs to a test restore. It has the original's host names, so it must not reach the router. Its workers

@@ -26,7 +26,13 @@ pub struct Registries {
     /// provides the security updates.
     #[serde(default, with = "Since::<4>")]
     pub debian: Option<String>,
+    /// The `https://` URLs of mirrors of image registries, by the registry's host or [`DEFAULT_IMAGE_REGISTRY`].
+    #[serde(default, with = "Since::<5>")]
+    pub images: BTreeMap<String, String>,
 }
+
+/// Stands for the registry of the images whose names have no host.
+pub const DEFAULT_IMAGE_REGISTRY: &str = "images";
 
 /// The mail server that relays the city's mail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

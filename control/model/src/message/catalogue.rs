@@ -144,6 +144,8 @@ crate::catalogue! {
     distrust_app_authority(name) = "stop trusting the CA file {name} in applications";
     set_mirror(manager, url) = "fetch {manager} packages from {url}";
     remove_mirror(manager) = "fetch {manager} packages from the public registry";
+    set_image_mirror(registry, url) = "set the image mirror for {registry} to {url}";
+    remove_image_mirror(registry) = "remove the image mirror for {registry}";
     set_runtime(runtime, digest) = "run runtime {runtime} from SHA-256 {digest}";
     change_runtime(runtime) = "change runtime {runtime}";
     remove_runtime(runtime) = "remove runtime {runtime}";

@@ -22,7 +22,9 @@ pub(super) async fn create(spec: &Spec) -> io::Result<()> {
     let paths = spec.paths();
     let limits = &spec.config.limits;
     let mib = if matches!(spec.order.work, Work::Build(_)) {
-        spec.build_mib(limits.build_disk_mib)
+        // A pull also holds the live release's layers.
+        let releases = if spec.inputs.base.is_some() { 2 } else { 1 };
+        releases * spec.build_mib(limits.build_disk_mib)
     } else {
         limits.disk_mib
     };

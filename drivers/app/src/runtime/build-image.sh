@@ -1,6 +1,6 @@
 read -r image <image-reference
 printf '%s\n' "$image" >/tmp/pulled-image
-mkdir -p blobs /tmp/certificates
+mkdir -p blobs/sha256 /tmp/certificates /tmp/layers /tmp/live-release
 [ -z "${SCP_REGISTRY_CA:-}" ] || printf '%s\n' "$SCP_REGISTRY_CA" >/tmp/certificates/ca.crt
 echo '{}' >/tmp/login.json
 if [ -n "${SCP_REGISTRY_USER:-}" ]; then
@@ -9,11 +9,32 @@ if [ -n "${SCP_REGISTRY_USER:-}" ]; then
     printf '{"auths": {"%s": {"auth": "%s"}}}' "${SCP_REGISTRY_USER##*@}" "$login" >/tmp/login.json
 fi
 
-# Prints skopeo's output, its process id, and last its exit status.
+# Moves the live release's intact blobs to /tmp/layers. That directory also gets a link to each blob that this build pulls.
+collect_live_blobs() {
+    find /tmp/live-release -type f -path '*/blobs/sha256/*' -exec sha256sum {} + | while read -r sum file; do
+        [ "$sum" != "${file##*/}" ] || mv -f "$file" /tmp/layers
+    done
+    rm -rf /tmp/live-release
+}
+
+# Prints the image's name at the mirror of its registry, if that has one. SCP_IMAGE_MIRRORS has REGISTRY=URL for each mirror.
+name_at_mirror() {
+    case ${image%%/*} in
+    "$image") registry=images path=library/$image ;;
+    *[.:]* | localhost) registry=${image%%/*} path=${image#*/} ;;
+    *) registry=images path=$image ;;
+    esac
+
+    for mirror in ${SCP_IMAGE_MIRRORS:-}; do
+        [ "${mirror%%=*}" != "$registry" ] || echo "${mirror#*=https://}/$path"
+    done
+}
+
+# copy_image NAME: prints skopeo's output, its process id, and last its exit status. It skips the layers that blobs/sha256 has.
 copy_image() {
-    # Not to oci:, whose conversion drops HEALTHCHECK and changes the digest. Only --debug shows Retry-After.
-    skopeo --debug --insecure-policy copy --remove-signatures --src-authfile /tmp/login.json --src-cert-dir /tmp/certificates \
-        "docker://$image" dir:blobs/sha256 2>&1 &
+    # A conversion would drop HEALTHCHECK and change the digest. Only --debug shows Retry-After.
+    skopeo --debug --insecure-policy copy --preserve-digests --remove-signatures --digestfile /tmp/pulled-digest \
+        --src-authfile /tmp/login.json --src-cert-dir /tmp/certificates "docker://$1" oci:. 2>&1 &
     echo "pid $!"
     status=0
     wait $! 2>/dev/null || status=$?
@@ -69,32 +90,59 @@ is_transient() {
     [ "$attempt" -gt 1 ] && grep -q 'connection refused' /tmp/pull-errors
 }
 
-echo "Pulling $image"
-attempt=1
-attempts_max=4
-pause_s=1
-until copy_image | follow_copy; do
-    status=$?
-    is_transient || exit $status
-    if [ $attempt = $attempts_max ]; then
-        echo "Giving up after $attempt attempts" | tee /tmp/pull-errors
-        exit $status
-    fi
+# pull NAME: copies the image, and repeats that after a transient failure.
+pull() {
+    echo "Pulling $1"
+    attempt=1
+    attempts_max=4
+    pause_s=1
+    until copy_image "$1" | follow_copy; do
+        status=$?
+        is_transient || return $status
+        if [ $attempt = $attempts_max ]; then
+            echo "Giving up after $attempt attempts" | tee /tmp/pull-errors
+            return $status
+        fi
 
-    echo "Attempt $attempt of $attempts_max failed; retrying in $pause_s s"
-    sleep $pause_s
-    attempt=$((attempt + 1))
-    pause_s=$((pause_s * 3))
-done
+        echo "Attempt $attempt of $attempts_max failed; retrying in $pause_s s"
+        sleep $pause_s
+        attempt=$((attempt + 1))
+        pause_s=$((pause_s * 3))
+    done
+}
 
+# Leaves only the image's own blobs in the current directory, as regular files.
+settle_blobs() {
+    reused=0
+    for blob in *; do
+        if [ "$blob" != "$digest" ] && ! grep -q "sha256:$blob" "$digest"; then
+            rm "$blob"
+        elif [ -L "$blob" ]; then
+            cp --remove-destination "/tmp/layers/$blob" "$blob"
+            [ "$blob" = "$digest" ] || reused=$((reused + 1))
+        else
+            ln -sf "$PWD/$blob" /tmp/layers
+        fi
+    done
+    [ $reused = 0 ] || echo "Unchanged layers that were not downloaded: $reused"
+}
+
+collect_live_blobs
+find -L /tmp/layers -type f -exec ln -sf -t blobs/sha256 {} +
+
+mirrored=$(name_at_mirror)
+if [ -z "$mirrored" ] || ! pull "$mirrored"; then
+    [ -z "$mirrored" ] || echo "The mirror has failed, so the image's own registry is tried"
+    pull "$image" || exit
+fi
+
+digest=$(cut -d: -f2 /tmp/pulled-digest)
 cd blobs/sha256
-digest=$(sha256sum <manifest.json | cut -d' ' -f1)
+settle_blobs
 kind=application/vnd.oci.image.manifest.v1+json
-! grep -q vnd.docker.distribution.manifest.v2 manifest.json || kind=application/vnd.docker.distribution.manifest.v2+json
+! grep -q vnd.docker.distribution.manifest.v2 "$digest" || kind=application/vnd.docker.distribution.manifest.v2+json
 printf '{"schemaVersion": 2, "manifests": [{"mediaType": "%s", "digest": "sha256:%s", "size": %s}]}\n' \
-    $kind "$digest" "$(wc -c <manifest.json)" >../../index.json
-mv manifest.json "$digest"
-rm version
+    $kind "$digest" "$(wc -c <"$digest")" >../../index.json
 cd ../..
 echo '{"imageLayoutVersion": "1.0.0"}' >oci-layout
 echo "${image%@*}@sha256:$digest" >image-reference

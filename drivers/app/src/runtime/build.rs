@@ -7,12 +7,20 @@ use scp_model::app::{
 };
 
 use super::{Launch, Site, java};
-use crate::{filesystem::image_dir, tree::Tree};
+use crate::{
+    filesystem::image_dir,
+    job::{Job, Transfer},
+    layout::Spec,
+    logs::Log,
+    tree::{Tree, remove_any},
+};
 
 /// The file in which `build-image.sh` leaves the last message of a pull.
 const PULL_ERRORS: &str = "tmp/pull-errors";
 /// File that names the image which a build is currently pulling.
 const PULLED_IMAGE: &str = "tmp/pulled-image";
+/// The directory in which `build-image.sh` finds the files of the live release.
+const LIVE_RELEASE: &str = "tmp/live-release";
 /// Pulls several images. Its arguments are pairs of an image and its directory.
 const PULL_EACH: &str = concat!(
     r#"rm -rf "${2%/*}"; while [ $# -gt 0 ]; do (mkdir -p "$2"; cd "$2"; "#,
@@ -144,6 +152,13 @@ pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &m
         }
     }
 
+    if program.runtime == Runtime::Oci {
+        offer_live_release(site.spec).await?;
+        let mirrors: Vec<String> =
+            registries.images.iter().map(|(host, url)| format!("{host}={url}")).collect();
+        launch.process.environment.insert("SCP_IMAGE_MIRRORS".into(), mirrors.join(" "));
+    }
+
     let script = format!("{install}\nexec /bin/sh -c \"${{SCP_BUILD_COMMAND:-}}\"");
     launch.process.arguments = vec!["/bin/sh".into(), "-ec".into(), script];
 
@@ -155,6 +170,20 @@ pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &m
         }
     }
 
+    Ok(())
+}
+
+/// Unpacks the live release onto the build's disk, so that the pull can reuse its layers. A pull works without them.
+async fn offer_live_release(spec: &Spec) -> io::Result<()> {
+    let Some(archive) = &spec.inputs.base else { return Ok(()) };
+    let dir = spec.paths().root().join(LIVE_RELEASE);
+    let mib_max = spec.build_mib(spec.config.limits.build_disk_mib);
+    let transfer = Transfer { from: archive.clone(), to: dir.clone(), owner: spec.owner(), mib_max };
+
+    if let Err(error) = Job::Unpack(transfer).run(&spec.config).await {
+        Log::new(spec).note(&format!("warning: the live release's layers are not reused: {error}"));
+        remove_any(&dir)?;
+    }
     Ok(())
 }
 

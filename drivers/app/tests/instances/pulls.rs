@@ -8,8 +8,10 @@ use std::{
 use scp_app::City;
 use scp_model::app::{
     Runtime,
+    order::Work,
     pull::{CA_VARIABLE, PASSWORD_VARIABLE, REFERENCE_FILE, USER_VARIABLE},
     service::Service,
+    settings::Registries,
 };
 use serde_json::json;
 
@@ -26,6 +28,8 @@ crate::tests!(
     a_pull_survives_a_transient_failure,
     a_pull_repeats_no_permanent_failure_and_gives_up_on_others,
     a_rate_limit_is_explained,
+    a_pull_reuses_the_layers_of_the_live_release,
+    a_pull_tries_the_mirror_first,
     a_build_pulls_the_images_of_services
 );
 
@@ -111,7 +115,10 @@ impl Drop for Registry {
 }
 
 async fn start_pull(node: &Node, app: &App) -> App {
-    let mut pull = build(node, app);
+    start_build(node, build(node, app)).await
+}
+
+async fn start_build(node: &Node, mut pull: App) -> App {
     add_card(&mut pull);
     node.ensure(&pull).await;
     connect_card(node);
@@ -217,6 +224,33 @@ async fn a_rate_limit_is_explained() {
         assert!(!node.log(&pull).contains("level=debug"));
         node.driver.remove(pull.order.key).await.unwrap();
     }
+}
+
+async fn a_pull_reuses_the_layers_of_the_live_release() {
+    let node = Node::new();
+    let registry = Registry::start_faulty(&node).await;
+    let app = registry.app(&node, &format!("{}/503-0:1", registry.host));
+    let live = built(&node, &app, &start_pull(&node, &app).await).await;
+
+    let mut pull = build(&node, &app);
+    pull.inputs.base = Some(live.inputs.code.clone());
+    built(&node, &app, &start_build(&node, pull).await).await;
+    assert_eq!(registry.layer_requests("503-0"), 1);
+}
+
+async fn a_pull_tries_the_mirror_first() {
+    let node = Node::new();
+    let registry = Registry::start_faulty(&node).await;
+    let app = registry.app(&node, &format!("{}/503-0:1", registry.host));
+
+    // The faulty registry takes the mirror's path for the image's name.
+    for mirror in ["404-0", "404-9"] {
+        let images = [(registry.host.clone(), format!("https://{}/{mirror}", registry.host))].into();
+        let pull = node.another(&app, Work::Build(Registries { images, ..Registries::default() }));
+        built(&node, &app, &start_build(&node, pull).await).await;
+        assert_eq!(registry.layer_requests(mirror), 1);
+    }
+    assert_eq!(registry.layer_requests("503-0"), 1);
 }
 
 async fn a_build_pulls_the_images_of_services() {

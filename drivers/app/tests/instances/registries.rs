@@ -50,8 +50,7 @@ async fn proxy() -> u16 {
 async fn built_online(node: &Node, app: &App) -> App {
     let configured = |script| Some(sh(node.dir.path(), script)).filter(|url| !url.is_empty());
     let pypi = configured("echo ${PIP_INDEX_URL:-$(pip config get global.index-url || true)}");
-    let registries =
-        Registries { pypi, npm: configured("npm config get registry"), composer: None, debian: None };
+    let registries = Registries { pypi, npm: configured("npm config get registry"), ..Registries::default() };
     let mut build = node.another(app, Work::Build(registries));
     build.order.env.insert("https_proxy".into(), format!("http://{GATEWAY}:{}", proxy().await));
     build.order.memory_mib = 1024;

@@ -109,6 +109,7 @@ fn destination(
     let mut mirrors = [&registries.pypi, &registries.npm, &registries.composer]
         .into_iter()
         .flatten()
+        .chain(registries.images.values())
         .flat_map(|url| Url::parse(url));
     if proxy.resolves_for_builds(host) || mirrors.any(|mirror| mirror.host_str() == Some(host)) {
         return Ok(host.to_owned());

@@ -391,6 +391,12 @@ export const texts = {
     "Todas las aplicaciones confían en estas, además de las CA públicas y la de la ciudad.",
     "Όλες οι εφαρμογές τις εμπιστεύονται, μαζί με τις δημόσιες CA και την CA της πόλης.",
   ],
+  "Add a mirror of an image registry": [
+    "Adicionar um espelho de um registo de imagens",
+    "Añadir un espejo de un registro de imágenes",
+    "Προσθήκη καθρέφτη μητρώου εικόνων",
+  ],
+  "Image registry": ["Registo de imagens", "Registro de imágenes", "Μητρώο εικόνων"],
   "Package mirrors": ["Espelhos de pacotes", "Espejos de paquetes", "Καθρέφτες πακέτων"],
   "Add a network card": ["Adicionar uma placa de rede", "Añadir una tarjeta de red", "Προσθήκη κάρτας δικτύου"],
   "Members of the group": ["Membros do grupo", "Miembros del grupo", "Μέλη της ομάδας"],

@@ -87,7 +87,23 @@ const test = () =>
     },
   }));
 
-const MIRRORS = Object.entries({ debian: "Debian", pypi: "PyPI", npm: "npm", composer: "Composer" });
+const MIRRORS: Values = { debian: "Debian", pypi: "PyPI", npm: "npm", composer: "Composer", images: "OCI" };
+
+/** The keys and labels of the usual mirrors, and of those that the city has for a registry's host. */
+const mirrors = (now: Api["AppSettings"]) =>
+  Object.keys({ ...MIRRORS, ...now.registries }).map((key) => [key, MIRRORS[key] ?? key] as const);
+
+const addImageMirror = () =>
+  action(t("Add a mirror of an image registry"), () => ({
+    title: t("Add a mirror of an image registry"),
+    manual: "operating/app-settings/registries",
+    fields: {
+      host: { label: t("Image registry"), placeholder: "images.example.org" },
+      url: { label: "URL", placeholder: "https://mirror.town.example/cache", apiName: "registries" },
+    },
+    command: (values) => [APP_SETTINGS, `--registry=${values.host}=${values.url}`],
+    requests: (values) => settingsCall({ registries: { [values.host]: values.url } }),
+  }));
 
 const setMirrors = () =>
   editing<Api["AppSettings"], Values>(t("Set the mirrors"), {
@@ -96,7 +112,7 @@ const setMirrors = () =>
     read: "/v1/app-settings",
     fields: (now) =>
       Object.fromEntries(
-        MIRRORS.map(([key, name]) => [key, setting(`--registry=${key}=%`, textField(name, now.registries[key]))]),
+        mirrors(now).map(([key, name]) => [key, setting(`--registry=${key}=%`, textField(name, now.registries[key]))]),
       ),
     command: APP_SETTINGS,
     requests: (changed) => settingsCall({ registries: changed as Values }),
@@ -120,8 +136,8 @@ export function ProxySettings({ now }: SettingsProps) {
           ]}
         />
       </Panel>
-      <Panel title={t("Package mirrors")} actions={[setMirrors()]}>
-        <Facts of={MIRRORS.map(([key, name]) => [name, now.registries[key] ?? t("Default")])} />
+      <Panel title={t("Package mirrors")} actions={[setMirrors(), addImageMirror()]}>
+        <Facts of={mirrors(now).map(([key, name]) => [name, now.registries[key] ?? t("Default")])} />
       </Panel>
       <TrustedCas now={now} />
     </>

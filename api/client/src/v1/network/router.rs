@@ -249,7 +249,7 @@ pub struct AppSettings {
     /// Present if ACME issues `wildcard`.
     #[serde(default)]
     pub acme_wildcard: Option<Certificate>,
-    /// Registries by package manager, without passwords.
+    /// Mirrors by package manager or image registry, without passwords.
     pub registries: BTreeMap<String, String>,
     pub runtimes: Vec<AppRuntime>,
 }
@@ -350,7 +350,7 @@ pub struct AppSettingsChange {
     /// Whether ACME issues and renews the certificate for `*.DOMAIN`. `true` orders it now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acme_wildcard: Option<bool>,
-    /// URLs for `pypi`, `npm`, `composer` and `debian`.
+    /// URLs for `pypi`, `npm`, `composer` and `debian`; for `images` whose names have no host; or for the host of an image registry.
     pub registries: BTreeMap<String, String>,
     /// Adds or replaces runtimes, by name.
     pub runtimes: BTreeMap<String, AppRuntimeAdd>,

@@ -98,7 +98,7 @@ struct Args {
     /// Have ACME issue and renew the certificate for *.DOMAIN; --wait waits for it
     #[arg(long, conflicts_with_all = ["certificate", "no_certificate"])]
     acme_wildcard: bool,
-    /// Where builds get dependencies from: pypi=URL, npm=URL, composer=URL or debian=URL
+    /// Where builds get dependencies from: pypi=URL, npm=URL, composer=URL or debian=URL; for images, images=URL or REGISTRY=URL
     #[arg(long, value_name = "MANAGER=URL", value_parser = quantity::assignment)]
     registry: Vec<(String, String)>,
 }

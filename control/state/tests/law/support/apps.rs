@@ -361,6 +361,14 @@ pub fn settings(world: &mut World, line: &Line<'_>) -> AppSettings {
             .collect(),
         https_port: line.setting("https").map_or(443, number),
         trusted_cas: line.setting("trust-ca").map(|ca| (name(ca), "pem".into())).into_iter().collect(),
+        registries: scp_model::app::settings::Registries {
+            images: line
+                .setting("image-mirror")
+                .map(|url| ("images".into(), url.into()))
+                .into_iter()
+                .collect(),
+            ..Default::default()
+        },
         roots: line.setting("root").map(root).into_iter().collect(),
         mail: line.setting("relay").map(|url| MailRelay {
             rewrites_from: line.setting("rewrite-from").is_some(),

@@ -13,7 +13,7 @@ use scp_api_core::{
 use scp_backend::requests::LimitAuthority;
 use scp_model::{
     Command, ImageId, Kind, Name, ResourceKey, Subject, Text,
-    app::settings::{AddedRoot, AppSettings, MailRelay, Registries},
+    app::settings::{AddedRoot, AppSettings, DEFAULT_IMAGE_REGISTRY, MailRelay, Registries},
     command::{ChangeResource, CreateResource},
     login_url::LoginUrl,
     network::spec::ExternalNetwork,
@@ -167,7 +167,7 @@ fn mask_given_secrets(settings: &mut AppSettings, body: &v1::AppSettingsChange) 
         "***".clone_into(secret);
     }
 
-    let Registries { pypi, npm, composer, debian: _ } = &mut settings.registries;
+    let Registries { pypi, npm, composer, debian: _, images: _ } = &mut settings.registries;
     for (manager, registry) in [("pypi", pypi), ("npm", npm), ("composer", composer)] {
         if body.registries.contains_key(manager) {
             *registry = registry.as_deref().map(|url| LoginUrl::read(url).masked_login());
@@ -247,9 +247,43 @@ fn set_trusted_cas(settings: &mut AppSettings, body: &v1::AppSettingsChange, inv
     }
 }
 
+fn is_image_registry(key: &str) -> bool {
+    let is_host = key.contains(['.', ':'])
+        && key.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-.:".contains(c));
+    is_host || key == DEFAULT_IMAGE_REGISTRY
+}
+
+/// Validates the URL of a mirror of images. What follows its scheme becomes the start of an image's name.
+fn image_mirror(text: &str) -> Result<String, Text> {
+    let url = text.trim_end_matches('/').to_ascii_lowercase();
+    let is_name = |name: &str| {
+        let is_part = |part: &str| {
+            part.starts_with(|c: char| c.is_ascii_alphanumeric())
+                && part.chars().all(|c| c.is_ascii_alphanumeric() || "-._:".contains(c))
+        };
+        let host = name.split('/').next().unwrap_or_default();
+        host.contains(['.', ':']) && name.split('/').all(is_part)
+    };
+    if url.strip_prefix("https://").is_some_and(is_name) {
+        Ok(url)
+    } else {
+        Err(texts::image_mirror_is_url())
+    }
+}
+
 /// Applies the changes to registries and added runtimes.
 fn set_sources(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &mut Invalid) {
     for (manager, text) in &body.registries {
+        if is_image_registry(manager) {
+            let mirrors = &mut settings.registries.images;
+            if text.is_empty() {
+                mirrors.remove(manager);
+            } else if let Some(url) = invalid.take("registries", image_mirror(text)) {
+                mirrors.insert(manager.clone(), url);
+            }
+            continue;
+        }
+
         let registry = match manager.as_str() {
             "pypi" => &mut settings.registries.pypi,
             "npm" => &mut settings.registries.npm,
@@ -260,7 +294,7 @@ fn set_sources(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid
                 return invalid.add("registries", texts::debian_mirror_cannot_have_login());
             }
             "debian" => &mut settings.registries.debian,
-            _ => return invalid.add("registries", "there are pypi, npm, composer and debian"),
+            _ => return invalid.add("registries", texts::mirrors_are_for()),
         };
         *registry = optional(Some(text), None)
             .and_then(|text| invalid.take("registries", url(&text, &["https://", "http://"])));

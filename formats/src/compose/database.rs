@@ -133,7 +133,7 @@ impl Service {
             self.variable(&["POSTGRES_HOST_AUTH_METHOD"]).is_some_and(|method| method == "trust");
         let password = if is_trusted { Some(String::new()) } else { secret(&["POSTGRES_PASSWORD"]) };
         let database = secret(&["POSTGRES_DB"]).or_else(|| Some(user.clone()));
-        Some(v1::StatedLogin { user, password: password?, database })
+        Some(v1::StatedLogin { user, password: password?, database, fingerprint: None })
     }
 
     fn mysql_logins(&self, read_file: ReadFile<'_>) -> Vec<v1::StatedLogin> {
@@ -148,10 +148,10 @@ impl Service {
 
         let mut logins = Vec::new();
         if let (Some(user), Some(password)) = (user, password) {
-            logins.push(v1::StatedLogin { user, password, database: database.clone() });
+            logins.push(v1::StatedLogin { user, password, database: database.clone(), fingerprint: None });
         }
         if let Some(password) = root_password {
-            logins.push(v1::StatedLogin { user: "root".to_owned(), password, database });
+            logins.push(v1::StatedLogin { user: "root".to_owned(), password, database, fingerprint: None });
         }
         logins
     }

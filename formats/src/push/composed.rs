@@ -171,7 +171,8 @@ impl Plan {
     }
 }
 
-pub(super) fn total_memory_mib(program: &v1::AppProgram, default: u64, before: Option<&v1::App>) -> u64 {
+/// The memory of an instance with all of its services. `default` is the limit of those without their own.
+pub fn total_memory_mib(program: &v1::AppProgram, default: u64, before: Option<&v1::App>) -> u64 {
     let earlier = |name: &str| before?.program.services.get(name)?.memory_mib;
     let limits = program
         .services
@@ -181,7 +182,7 @@ pub(super) fn total_memory_mib(program: &v1::AppProgram, default: u64, before: O
 }
 
 /// The variables that the last push took from a Compose file. Those that users have added are not among them.
-pub(super) fn variables_of_file(before: &v1::App) -> Vec<String> {
+pub fn variables_of_file(before: &v1::App) -> Vec<String> {
     let is_recorded = |variable: &&String| {
         let (service, name) = variable.split_once('/').unwrap_or_default();
         before

@@ -21,6 +21,7 @@ use scp_model::{app::Scale, database::Engine};
 
 use self::recorded::Record;
 pub use self::{
+    composed::{total_memory_mib, variables_of_file},
     earlier::publishes_written_files,
     mode::{Mode, can_write, persistent_share_mib},
     recorded::RESETTABLE,

@@ -169,6 +169,7 @@ scp_model::catalogue! {
     needed_for_sender() = "is needed for a sender";
     needed_with_relay() = "is needed with a relay";
     debian_mirror_cannot_have_login() = "a Debian mirror cannot have a login";
+    fingerprint_has_digits(count) = "a fingerprint has {count} hexadecimal digits";
     mirrors_are_for() = "a mirror is for pypi, npm, composer, debian, images, or the host of an image registry";
     image_mirror_is_url() = "a mirror of images is a URL without a login, such as https://mirror.town.example/cache";
     no_trusted_ca_has_name(name) = "no trusted CA has the name {name}";

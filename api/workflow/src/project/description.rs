@@ -50,11 +50,25 @@ pub struct Description {
     pub not_exported: Vec<String>,
 }
 
+/// The logins of the Compose services that managed databases replace, by application and engine.
+pub type AppLogins = BTreeMap<String, BTreeMap<String, Vec<v1::StatedLogin>>>;
+
 /// The contents of `secrets.json`, keyed by the names of applications and VMs.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Secrets {
     pub app_variables: BTreeMap<String, BTreeMap<String, String>>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub app_logins: AppLogins,
     pub user_data_base64: BTreeMap<String, String>,
+}
+
+impl Secrets {
+    pub fn add_app(&mut self, name: &str, secrets: v1::AppEnv) {
+        self.app_variables.insert(name.to_owned(), secrets.env);
+        for binding in secrets.databases.into_iter().filter(|binding| !binding.stated.is_empty()) {
+            self.app_logins.entry(name.to_owned()).or_default().insert(binding.engine, binding.stated);
+        }
+    }
 }
 
 /// A data file of the export.

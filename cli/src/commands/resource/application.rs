@@ -10,6 +10,7 @@ mod login;
 pub(super) mod logs;
 mod persistent;
 mod pipe;
+mod promoted_compose;
 mod pull;
 mod push;
 mod route;

@@ -16,6 +16,9 @@ pub struct StatedLogin {
     pub password: String,
     /// A name that stands for the binding's database.
     pub database: Option<String>,
+    /// In place of `password`: its hash, as the variables of another application list it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
 }
 
 impl fmt::Debug for StatedLogin {
@@ -55,4 +58,7 @@ pub struct BindingLogin {
     pub user: String,
     pub password: String,
     pub database: String,
+    /// The logins of the Compose service that the database replaces. Another binding accepts them as its `logins`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stated: Vec<StatedLogin>,
 }

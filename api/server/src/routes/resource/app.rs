@@ -392,6 +392,7 @@ fn bind(
         "is a URL scheme such as postgres or mysql+pymysql",
     );
 
+    logins::check_fingerprints(asked, invalid);
     let logins = logins::of_binding(lookup.state, asked, before, template.databases.get(&database.engine));
     let binding = Binding {
         database: id,

@@ -55,6 +55,10 @@ pub struct ProjectImport {
     /// The applications' variables, as in the export's `secrets.json`.
     #[schema(value_type = Object)]
     pub app_variables: BTreeMap<String, BTreeMap<String, String>>,
+    /// The database logins that Compose files state, as in the export's `secrets.json`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = Object)]
+    pub app_logins: crate::project::description::AppLogins,
     /// Identifies the export in the label `scp-import`.
     pub mark: String,
     /// The ids of the images that hold disks, by their paths in the export.

@@ -276,13 +276,17 @@ impl Import<'_> {
             let uses =
                 bindings.filter(|other| other.database.id == bound.database.id && other.user == bound.user);
 
+            let has_own_user = uses.count() == 1;
+
+            // As at a push, a city that cannot check a Compose file's logins yet accepts any.
+            let checks_logins = client.app_settings().await?.checks_logins;
+            let stated = self.request.app_logins.get(&source.name).and_then(|all| all.get(&bound.engine));
             let wanted = WantedDatabase {
-                user: (uses.count() == 1).then(|| bound.user.clone()),
+                user: has_own_user.then(|| bound.user.clone()),
                 schema: Some(bound.schema.clone()),
-                any_login: Some(bound.any_login),
-                until_logins_found: bound.any_login
-                    && !bound.any_login_stated
-                    && client.app_settings().await?.checks_logins,
+                any_login: Some(bound.any_login || stated.is_some() && !checks_logins),
+                until_logins_found: bound.any_login && !bound.any_login_stated && checks_logins,
+                logins: if checks_logins { stated.cloned().unwrap_or_default() } else { Vec::new() },
                 scheme: bound.scheme.clone(),
                 ..Default::default()
             };

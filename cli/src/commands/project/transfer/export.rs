@@ -117,8 +117,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let mut secrets = Secrets { user_data_base64: parts.user_data_base64, ..Secrets::default() };
     secrets.user_data_base64.retain(|name, _| description.vms.iter().any(|vm| vm.name == *name));
     for application in &description.apps {
-        let variables = client.app_env(&application.id, None).await?.env;
-        secrets.app_variables.insert(application.name.clone(), variables);
+        secrets.add_app(&application.name, client.app_env(&application.id, None).await?);
     }
 
     let mut directory = Directory::open(&args.dir, &description.project)?;

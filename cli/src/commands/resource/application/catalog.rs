@@ -285,6 +285,7 @@ pub async fn install(args: &Install, app: &App) -> Result<()> {
 
     let blueprint = Blueprint {
         staff_only: None,
+        compose: None,
         name: match &args.target.new_name {
             Some(new_name) => new_name.to_string(),
             None => name.to_owned(),

@@ -15,9 +15,9 @@ use scp_client::{
 };
 use scp_formats::{
     SharedDirectory,
-    push::{Owner, persistent_share_mib},
+    push::{Owner, persistent_share_mib, total_memory_mib},
 };
-use scp_model::{Name, database::Engine};
+use scp_model::{Name, app::pull, database::Engine};
 use scp_workflow::{
     dump::Dump,
     push::{AppPush, PushDatabase, check_capacity},
@@ -26,7 +26,9 @@ use tempfile::NamedTempFile;
 
 use super::{
     super::{database::dumps, find_if_any, staff::StaffOptions},
-    Application, find, push, rollout,
+    Application, find,
+    promoted_compose::{self, ComposeParts},
+    push, rollout,
     services::{self, BindOptions, DatabaseOptions},
 };
 use crate::{
@@ -95,7 +97,7 @@ pub struct Download {
 }
 
 /// The portable part of a release, for deploying it elsewhere. It excludes the source application's
-/// databases, files and variables.
+/// databases, files and variables, except for those that a Compose file has set.
 pub struct Blueprint {
     pub name: String,
     pub package: NamedTempFile,
@@ -117,6 +119,7 @@ pub struct Blueprint {
     pub memory_mib: u64,
     pub vcpus: u64,
     pub origin: Option<v1::AppOriginSet>,
+    pub compose: Option<ComposeParts>,
 }
 
 async fn unless_silent<T>(step: impl Future<Output = std::result::Result<T, ClientError>>) -> Result<T> {
@@ -204,6 +207,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     app.out.talk(format!("Promoting release {release} of {} to the project {}.", source.name, args.to));
     let query = v1::AppPackageQuery { project: None, release: Some(release), built: true };
     let package = save(app.client().await?.app_package(&source.id, &query), push::temporary_file()?).await?;
+    let compose = ComposeParts::fetch(&source, app).await?;
     let spec = source.spec;
     for path in &spec.program.overlays {
         app.out.talk(format!("warning: {path} was laid over the package, and goes along as it is"));
@@ -221,6 +225,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
         stated_any_logins: stated.map(|bound| bound.engine.clone()).collect(),
         name,
         package,
+        compose,
         // Do not build again, because a second build could install dependency versions other than the tested
         // ones.
         program: v1::AppProgram { needs_build: false, build_command: None, ..spec.program },
@@ -230,7 +235,8 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
         databases: spec.databases.into_iter().map(database).collect(),
         is_persistent: spec.persistent_share.is_some(),
         shared: spec.mounts.into_iter().map(|mount| mount.path).collect(),
-        variables: spec.env,
+        // The images are not pulled again.
+        variables: spec.env.into_iter().filter(|name| !pull::VARIABLES.contains(&name.as_str())).collect(),
         staff_only: spec.staff_only,
         cron: spec.cron,
         memory_mib: spec.memory_mib,
@@ -285,7 +291,7 @@ impl Target {
             // Use the source's logical database name only when creating a database. An existing database may
             // hold its data under another name.
             let db_name = (named.is_none() && !is_bound).then(|| needed.schema.clone());
-            let database = services::database(
+            let mut database = services::database(
                 named.clone().unwrap_or_else(|| owner.database_name(engine, at == 0)),
                 named.is_none().then_some(engine),
                 BindOptions {
@@ -297,6 +303,10 @@ impl Target {
                 DatabaseOptions { db_setting, ..self.database },
             );
 
+            if !is_bound && let Some(compose) = &blueprint.compose {
+                compose.complete(&needed.engine, &mut database);
+            }
+
             let until_logins_found = needed.any_login
                 && !blueprint.stated_any_logins.contains(&needed.engine)
                 && app.client().await?.app_settings().await?.checks_logins;
@@ -307,8 +317,32 @@ impl Target {
         Ok(wanted)
     }
 
+    /// Returns the changes to the receiving application's variables, and warns of those that only the source has.
+    async fn variables(
+        &self,
+        blueprint: &Blueprint,
+        existing: Option<&Application>,
+        app: &App,
+    ) -> Result<BTreeMap<String, Option<String>>> {
+        let mut env = match &blueprint.compose {
+            Some(compose) => compose.changed_variables(existing, &self.env, app).await?,
+            None => BTreeMap::new(),
+        };
+        env.extend(self.env.iter().map(|(name, value)| (name.clone(), Some(value.clone()))));
+
+        let is_set = |name: &String| {
+            env.contains_key(name) || existing.is_some_and(|existing| existing.spec.env.contains(name))
+        };
+        for unset in blueprint.variables.iter().filter(|name| !is_set(name)) {
+            app.out.talk(format!(
+                "warning: {unset} is set at its source, but not here: add --env {unset}=VALUE"
+            ));
+        }
+        Ok(env)
+    }
+
     /// Creates the application, or rolls out a release of it. An existing one keeps its bindings, variables, routes and size.
-    pub async fn deploy(&self, blueprint: Blueprint, project: Option<String>, app: &App) -> Result<()> {
+    pub async fn deploy(&self, mut blueprint: Blueprint, project: Option<String>, app: &App) -> Result<()> {
         let (dump, _spooled) = self.import.as_deref().map(dumps::open).transpose()?.unzip();
         let dump = dump.map(|dump| Dump { replace_data: self.replace_data, ..dump });
         push::require_runtime(&blueprint.program, app).await?;
@@ -316,28 +350,24 @@ impl Target {
         let name = blueprint.name.clone();
         let existing = find_if_any::<v1::App>(app, &name, project.as_deref()).await?;
         let before = existing.as_ref().map(|app| &app.spec);
+        if let Some(existing) = &existing {
+            promoted_compose::check_receiver(&blueprint.program, existing)?;
+            keep_higher_limits(&mut blueprint.program, &existing.spec.program);
+        }
+
         let mut owner = Owner::new(&name, existing.as_ref(), project, &blueprint.program);
         let databases = self.databases(&blueprint, &owner, dump, app).await?;
 
         let wants_persistence = blueprint.is_persistent && before.is_none();
         let demand = v1::CapacityQuery {
             instances: wants_persistence.into(),
-            instance_memory_mib: blueprint.memory_mib,
+            instance_memory_mib: total_memory_mib(&blueprint.program, blueprint.memory_mib, before),
             ..Default::default()
         };
         owner.city = check_capacity(&owner, &databases, demand, app).await?;
 
         let persistent_share = (wants_persistence && owner.city.persistent).then(|| owner.own_share());
-        let is_set = |name: &String| {
-            self.env.iter().any(|(given, _)| given == name)
-                || before.is_some_and(|before| before.env.contains(name))
-        };
-
-        for unset in blueprint.variables.iter().filter(|name| !is_set(name)) {
-            app.out.talk(format!(
-                "warning: {unset} is set at its source, but not here: add --env {unset}=VALUE"
-            ));
-        }
+        let env = self.variables(&blueprint, existing.as_ref(), app).await?;
 
         let package = blueprint.package.path();
         let size_bytes = package.metadata().map_err(|error| CliError::file(package, &error))?.len();
@@ -366,7 +396,8 @@ impl Target {
                 !packages.is_empty() || before.is_some_and(|before| !before.packages.is_empty())
             }),
             serving: blueprint.serving,
-            env: self.env.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),
+            stated: blueprint.compose.map(|compose| compose.stated),
+            env,
             memory_mib: before.is_none().then_some(blueprint.memory_mib),
             vcpus: before.is_none().then_some(blueprint.vcpus),
             mounts: Some(mounts),
@@ -390,6 +421,14 @@ impl Target {
         let changed = push::submit(request, package, app).await?;
         let pushed = rollout::follow(changed, app).await?;
         push::report(&pushed, app).await
+    }
+}
+
+/// Keeps a release from lowering the memory limits that the receiving application's services have.
+fn keep_higher_limits(program: &mut v1::AppProgram, present: &v1::AppProgram) {
+    for (name, service) in &mut program.services {
+        let own_mib = present.services.get(name).and_then(|own| own.memory_mib);
+        service.memory_mib = service.memory_mib.max(own_mib);
     }
 }
 

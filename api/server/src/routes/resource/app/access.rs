@@ -62,6 +62,7 @@ pub(crate) async fn app_env(
         user: binding.user.to_string(),
         password: binding.password,
         database: binding.schema.to_string(),
+        stated: binding.logins.as_ref().map(super::logins::as_stated).unwrap_or_default(),
     });
     call.ok(&v1::AppEnv { env, databases: databases.collect() })
 }

@@ -60,10 +60,35 @@ pub(super) fn of_binding(
 
     let mut logins = Logins::default();
     for stated in &asked.logins {
-        let login = Some(ClientLogin::new(&stated.user, stated.password.as_bytes()));
-        logins.add(LoginAttempt { login, name: stated.database.as_deref().map(clipped) });
+        let login = match stated.fingerprint.clone() {
+            Some(fingerprint) => ClientLogin { user: clipped(&stated.user), fingerprint },
+            None => ClientLogin::new(&stated.user, stated.password.as_bytes()),
+        };
+        logins.add(LoginAttempt { login: Some(login), name: stated.database.as_deref().map(clipped) });
     }
     Some(logins)
+}
+
+pub(super) fn check_fingerprints(asked: &v1::AppBind, invalid: &mut Invalid) {
+    const DIGITS: usize = 40;
+
+    let is_digest = |text: &String| text.len() == DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let are_digests = asked.logins.iter().filter_map(|login| login.fingerprint.as_ref()).all(is_digest);
+    invalid.check(are_digests, "bind.logins", crate::texts::fingerprint_has_digits(&DIGITS));
+}
+
+/// The request from which [`of_binding`] makes these logins again. Their fingerprints must be decrypted.
+pub(super) fn as_stated(logins: &Logins) -> Vec<v1::StatedLogin> {
+    // Every login may use every name, so it does not matter which goes with which.
+    let count = logins.logins.len().max(logins.names.len());
+    let mut names = logins.names.iter().cloned();
+    let stated = logins.logins.iter().cycle().take(count).map(|login| v1::StatedLogin {
+        user: login.user.clone(),
+        password: String::new(),
+        database: names.next(),
+        fingerprint: Some(login.fingerprint.clone()),
+    });
+    stated.collect()
 }
 
 /// The value of [`Binding::accepts_any_login`].

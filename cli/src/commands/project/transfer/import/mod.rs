@@ -154,6 +154,7 @@ impl Import<'_> {
             project: self.project.id.clone(),
             description: self.source.clone(),
             app_variables: self.export.secrets.app_variables.clone(),
+            app_logins: self.export.secrets.app_logins.clone(),
             mark: self.mark.into(),
             disks: BTreeMap::new(),
             files: BTreeMap::new(),

@@ -90,6 +90,8 @@ pub enum Part {
     Legacy,
     /// A Compose file with five services under load: an update, a power cut without the registry, and a restore
     Compose,
+    /// MongoDB, OpenSSH, Redis and a Java service, in images with the habits of their official ones; needs micromamba
+    Images,
     /// Third-party applications get a major update under load: failed migrations, a second writer, and a power cut in each step
     Updates,
     /// A dump and an OVA are imported although the upload is cut, the client is killed and a server loses power

@@ -199,6 +199,11 @@ pub fn install_docker_compose() -> Result<PathBuf> {
     Ok(install_from_conda("docker-compose", &["docker-compose=5.5.1"])?.join("bin/docker-compose"))
 }
 
+/// Returns the prefix of MongoDB's server and its tools.
+pub fn install_mongodb() -> Result<PathBuf> {
+    install_from_conda("mongodb", &["mongodb=8", "mongo-tools=100"])
+}
+
 /// Installs packages of conda-forge once, and returns their prefix.
 fn install_from_conda(name: &str, packages: &[&str]) -> Result<PathBuf> {
     let dir = cached(name, packages, |dir| {

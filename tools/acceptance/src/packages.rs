@@ -106,6 +106,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Build, "libc6-dev", "headers for gcc"),
     (Step::Build, "libvirt-dev", "headers of libvirt, for the compute driver"),
     (Step::Build, "pkg-config", "finds libvirt"),
+    (Step::Compose, "libwrap0", "a library of sshd, which is only unpacked"),
     (Step::Compose, "nginx", "the web server of the Compose demo"),
     (Step::Compose, "redis-server", "the queue of the Compose demo"),
     (Step::Debian, "e2fsprogs", "makes the disks of a Debian server without mounting them"),

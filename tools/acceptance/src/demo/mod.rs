@@ -111,6 +111,7 @@ fn scenario(part: Part) -> Play {
         Part::Operations => Play::Separate(operations::play),
         Part::Townhall => Play::Separate(townhall::play),
         Part::Compose => Play::Separate(compose::play),
+        Part::Images => Play::Separate(compose::stock::play),
         Part::Updates => Play::Separate(updates::play),
         Part::Legacy => Play::Separate(legacy::play),
         Part::Disaster => Play::Separate(disaster::play),
@@ -119,7 +120,7 @@ fn scenario(part: Part) -> Play {
 
 fn servers(part: Part) -> Options {
     let count = match part {
-        Part::Server => 1,
+        Part::Server | Part::Images => 1,
         // These parts have a partner city.
         Part::Cities | Part::Pilots | Part::Console | Part::Theft => 4,
         Part::Sovereignty => 5,

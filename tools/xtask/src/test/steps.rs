@@ -95,6 +95,7 @@ pub const NIGHTLY: &[TestStep] = &[
     ("legacy", || demo_part(Part::Legacy)),
     ("compose", || demo_part(Part::Compose)),
     ("compose-config", suites::compose_config),
+    ("images", || demo_part(Part::Images)),
     ("updates", || demo::updates::check().map(|()| ONE_PASSED)),
     ("operations", || demo_part(Part::Operations)),
     ("disaster", || demo::disaster::check("sftp").map(|()| ONE_PASSED)),

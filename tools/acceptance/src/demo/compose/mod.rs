@@ -6,8 +6,10 @@
 //! A write counts as lost unless its row, its file and the result of its job in Redis exist. The registry and the client are
 //! outside the city, and the client uses a surviving server's router. The commands are in `steps.sh`.
 
+pub(super) mod stock;
+
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Child, Stdio},
 };
 
@@ -40,9 +42,9 @@ const NAME: &str = "helpdesk";
 struct Background(Child);
 
 impl Background {
-    fn start(city: &City, machine: &Outsider, step: &str) -> Result<Self> {
+    fn start(city: &City, machine: &Outsider, script: &Path, step: &str) -> Result<Self> {
         let mut command = machine.command("bash");
-        command.arg(script()).arg(step).current_dir(city.share()).stdin(Stdio::null()).stdout(Stdio::null());
+        command.arg(script).arg(step).current_dir(city.share()).stdin(Stdio::null()).stdout(Stdio::null());
         Ok(Self(command.spawn()?))
     }
 }
@@ -77,10 +79,10 @@ fn scenes(city: &mut City, figures: &mut Figures) -> Result<()> {
     city.add_own_disks()?;
     super::found_quietly(city)?;
     let outside = city.servers.outsider("vendor", "10.77.0.200")?;
-    let registry = Background::start(city, &outside, "serve_registry")?;
+    let registry = Background::start(city, &outside, &script(), "serve_registry")?;
     step(city, "n1", &["publish"])?;
     step(city, "n1", &["push"])?;
-    let _load = Background::start(city, &outside, "load")?;
+    let _load = Background::start(city, &outside, &script(), "load")?;
     step(city, "n1", &["update"])?;
     measure(city, "n1", "audit")?;
     figures.set("compose_services", measure(city, "n1", "services")?);

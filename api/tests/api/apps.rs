@@ -172,6 +172,25 @@ async fn city_with_secrets() -> FakeCity {
 }
 
 #[tokio::test]
+async fn a_mirror_of_images_has_no_login_and_a_trusted_ca_is_a_certificate() {
+    let city = city_with_secrets().await;
+    let path = "/v1/app-settings";
+    for url in ["https://town:word@mirror.example.org", "http://mirror.example.org", "https://a.example/b c"]
+    {
+        let change = json!({ "registries": { "images": url } });
+        assert_eq!(patch(&city, "admin", path, change).await.invalid(), ["registries"]);
+    }
+    for pem in ["no certificate", ""] {
+        let change = json!({ "trusted_cas": { "town": pem } });
+        assert_eq!(patch(&city, "admin", path, change).await.invalid(), ["trusted_cas"]);
+    }
+
+    let change = json!({ "registries": { "images.example.org": "https://mirror.example.org/vendor/" } });
+    let settings = patch(&city, "admin", path, change).await.ok();
+    assert_eq!(settings["registries"]["images.example.org"], "https://mirror.example.org/vendor");
+}
+
+#[tokio::test]
 async fn no_answer_event_or_audit_entry_has_a_secret_except_the_variables_for_members() {
     let city = city_with_secrets().await;
     let stored = String::from_utf8_lossy(&city.cluster.snapshot().to_bytes()).into_owned();

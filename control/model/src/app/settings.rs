@@ -26,7 +26,13 @@ pub struct Registries {
     /// provides the security updates.
     #[serde(default, with = "Since::<4>")]
     pub debian: Option<String>,
+    /// The `https://` URLs of mirrors of image registries, by the registry's host or [`DEFAULT_IMAGE_REGISTRY`].
+    #[serde(default, with = "Since::<5>")]
+    pub images: BTreeMap<String, String>,
 }
+
+/// Stands for the registry of the images whose names have no host.
+pub const DEFAULT_IMAGE_REGISTRY: &str = "images";
 
 /// The mail server that relays the city's mail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +94,9 @@ pub struct AppSettings {
     /// The proxies in front of the router whose `X-Forwarded-For` and `X-Forwarded-Proto` it accepts.
     #[serde(default, with = "Since::<4>")]
     pub trusted_proxies: BTreeSet<IpRange>,
+    /// Further CAs that all applications and builds trust, as PEM, by a name that the administrator has chosen.
+    #[serde(default, with = "Since::<5>")]
+    pub trusted_cas: BTreeMap<Name, String>,
 }
 
 impl AppSettings {
@@ -124,6 +133,7 @@ impl Default for AppSettings {
             https_port: 443,
             wants_address: true,
             trusted_proxies: BTreeSet::new(),
+            trusted_cas: BTreeMap::new(),
             address: None,
             mail: None,
             acme: None,

@@ -2,6 +2,8 @@
 //!
 //! A node barred from a project's data serves none of its routes: requests pass through the router in plain text.
 
+mod published;
+
 use std::{
     collections::BTreeSet,
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -12,7 +14,7 @@ use scp_model::{
     app::{HealthKind, InstanceKey, PORT, Program, persistence::FRONT_PORT},
     compliance::holding::Holding,
     database::endpoint::NodeAddress,
-    network::node::NetNumber,
+    network::node::{ForwardProtocol, NetNumber},
     node::Node,
     resource::Resource,
     site::{
@@ -88,7 +90,11 @@ pub(crate) fn ports(state: &State) -> BTreeSet<u16> {
         Front::Tcp(port) => port,
         Front::Http(_) | Front::Private(_) | Front::Closed => None,
     });
-    balancers.chain([state.app_settings().http_port, state.app_settings().https_port]).collect()
+    let published = state.published_ports(ForwardProtocol::Tcp);
+    balancers
+        .chain(published)
+        .chain([state.app_settings().http_port, state.app_settings().https_port])
+        .collect()
 }
 
 fn everywhere(port: u16) -> SocketAddr {
@@ -144,11 +150,7 @@ impl Builder<'_> {
         let live =
             app.status.live.and_then(|live| app.status.releases.get(&live)).map(|release| &release.template);
         let program = live.map(|template| &template.program);
-        if program.is_some_and(|program| program.health.kind == HealthKind::Process) {
-            return;
-        }
 
-        self.add_site(app.resource, &app.spec.site);
         let backend = |epoch: Epoch, node: NodeId, is_draining: bool| {
             let instance = app.status.instances.get(&epoch);
             let release = instance.and_then(|instance| app.status.releases.get(&instance.release));
@@ -201,7 +203,12 @@ impl Builder<'_> {
             admin_links,
             ..Pool::default()
         };
-        self.routing.pools.insert(pool_name(app.resource.key()), pool);
+
+        self.add_published(app, &pool);
+        if program.is_none_or(|program| program.health.kind != HealthKind::Process) {
+            self.add_site(app.resource, &app.spec.site);
+            self.routing.pools.insert(pool_name(app.resource.key()), pool);
+        }
     }
 
     fn add_balancer(&mut self, resource: &Resource, balancer: &LoadBalancer) {

@@ -102,11 +102,11 @@ impl State {
         self.spec_of::<AppSettings>(AppSettings::ID).unwrap_or(&DEFAULT)
     }
 
-    /// A site's routes: its own first, and then its name below the city's domain.
+    /// A site's routes: its own first, and then its name below the city's domain. Those to other ports of services are omitted.
     pub fn routes_of(&self, site: &Site) -> Vec<Route> {
         let domain = &self.app_settings().domain;
         let mut routes: Vec<Route> = Vec::new();
-        routes.extend(site.routes.iter().cloned());
+        routes.extend(site.routes.iter().filter(|route| site.target_of(route).is_none()).cloned());
         if !site.omits_default_route
             && let Some(label) = &site.subdomain
         {

@@ -26,6 +26,7 @@ use scp_model::{
 use crate::{
     layout::{Spec, key_of},
     network::{self, CARD, ip},
+    visitors::{self, REPLY_MARK},
 };
 
 const BRIDGE: &str = "services";
@@ -134,6 +135,7 @@ async fn create_network(spec: &Spec) -> io::Result<()> {
     let gateway = address(order, GATEWAY);
     ip(&format!("-n {outer} address replace {gateway}/26 dev {BRIDGE}")).await?;
     Namespace::open(&outer)?.run(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1"))??;
+    visitors::route_marked_replies(order.key).await?;
     remove(order.key).await?;
 
     for (host, service) in SERVICES.zip(order.program.services.keys()) {
@@ -161,6 +163,10 @@ async fn set_rules(order: &EnsureInstance) -> io::Result<()> {
         ),
         format!(
             r#"transit {{ type filter hook forward priority 0; iifname "{CARD}" oifname "{CARD}" drop; }}"#
+        ),
+        // Nothing outside connects to a service, so a reply to an outer address is for a supervisor that has used a client's.
+        format!(
+            r#"replies {{ type filter hook prerouting priority -150; iifname "{BRIDGE}" ct direction reply ip daddr != {range} meta mark set {REPLY_MARK}; }}"#
         ),
         format!(
             r#"outbound {{ type nat hook postrouting priority 100; oifname "{CARD}" ip saddr {range} masquerade; }}"#

@@ -15,6 +15,9 @@ use crate::network::ip;
 
 /// The routing table that delivers everything locally.
 const TABLE: u8 = 100;
+/// The same for the replies of a Compose file's services, which any of their ports may send.
+const MARKED_TABLE: u8 = 101;
+pub(crate) const REPLY_MARK: u32 = 1;
 /// Stands for a visitor whose address cannot be used, as with IPv6, on which many processes do not listen. It once was
 /// the address of 6to4 relays, so it is neither assigned nor private.
 const STAND_IN: Ipv4Addr = Ipv4Addr::new(192, 88, 99, 1);
@@ -30,6 +33,14 @@ pub(crate) async fn route_replies(key: InstanceKey, listeners: &[SocketAddrV4]) 
         ip(&format!("-n {name} rule add {replies} table {TABLE}")).await?;
     }
     Ok(())
+}
+
+/// Returns the packets with [`REPLY_MARK`] to the supervisors.
+pub(crate) async fn route_marked_replies(key: InstanceKey) -> io::Result<()> {
+    let name = key.namespace();
+    ip(&format!("-n {name} route replace local default dev lo table {MARKED_TABLE}")).await?;
+    ip(&format!("-n {name} rule flush table {MARKED_TABLE}")).await?;
+    ip(&format!("-n {name} rule add fwmark {REPLY_MARK} table {MARKED_TABLE}")).await.map(drop)
 }
 
 /// The address from which a neighbour's connection is passed on.
@@ -54,15 +65,19 @@ pub(crate) fn names_trusted_proxies(order: &EnsureInstance) -> bool {
 /// application's requests to itself, which come from the instance.
 pub(crate) fn source(headers: &HeaderMap, target: Ipv4Addr) -> Option<Ipv4Addr> {
     let stated = headers.get("x-forwarded-for")?.to_str().ok().and_then(|text| text.parse::<IpAddr>().ok());
-    match stated.map(|address| address.to_canonical()) {
-        Some(address) if address.is_loopback() => None,
-        // A service would look for a neighbour with this address on the bridge.
-        Some(IpAddr::V4(address)) if address.octets()[..3] == target.octets()[..3] => Some(STAND_IN),
-        Some(IpAddr::V4(address))
-            if !(address.is_unspecified() || address.is_multicast() || address.is_broadcast()) =>
-        {
-            Some(address)
-        }
-        Some(_) | None => Some(STAND_IN),
+    match stated {
+        Some(address) if address.to_canonical().is_loopback() => None,
+        Some(address) => Some(source_of_client(address, target)),
+        None => Some(STAND_IN),
     }
+}
+
+/// The address from which the router's client reaches the process at `target`.
+pub(crate) fn source_of_client(client: IpAddr, target: Ipv4Addr) -> Ipv4Addr {
+    let IpAddr::V4(address) = client.to_canonical() else { return STAND_IN };
+    let is_special =
+        address.is_loopback() || address.is_unspecified() || address.is_multicast() || address.is_broadcast();
+    // A service would look for a neighbour with this address on the bridge.
+    let is_on_bridge = address.octets()[..3] == target.octets()[..3];
+    if is_special || is_on_bridge { STAND_IN } else { address }
 }

@@ -23,6 +23,7 @@
 
 pub mod background;
 pub mod context;
+pub mod datagram;
 pub mod file;
 pub mod fscrypt;
 pub mod gateway;

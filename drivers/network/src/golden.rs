@@ -216,6 +216,7 @@ fn a_node_is_protected_as_reviewed() {
             uplinks: vec![Uplink { range, gateway: None, interface: None, vlan: None, reaches_servers }],
             floating: [[10, 77, 0, 200].into()].into(),
             platform_ports: [7600, 8443].into(),
+            web_ports: [443].into(),
             ..NodeNetwork::default()
         };
 
@@ -228,7 +229,12 @@ fn a_node_is_protected_as_reviewed() {
             tenants: [(ProjectId::from_u128(1), tenant.clone())].into(),
             forwarded: [([10, 77, 0, 200].into(), 8080)].into(),
             opened: ["eth0".into()].into(),
-            own: Some(OwnFloating { address: [10, 77, 0, 210].into(), uplink: 0, ports: [80, 443].into() }),
+            own: Some(OwnFloating {
+                address: [10, 77, 0, 210].into(),
+                uplink: 0,
+                ports: [80, 443].into(),
+                udp_ports: [10_000].into(),
+            }),
         };
         rules::node::rules(&around).whole()
     });

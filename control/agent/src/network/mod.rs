@@ -18,9 +18,9 @@ use scp_model::{
         IpRange,
         egress::{CONNECTIONS_MAX, Tenant},
         node::{
-            DnsName, Entrance, Floating, Forward, LeadsTo, LocalPort, Mac, NetNumber, NodeNetwork,
-            OwnFloating, Policy, PortFilter, Protocol, RemotePort, Router, Rule, Segment, Service, Source,
-            Subnet,
+            DnsName, Entrance, Floating, Forward, ForwardProtocol, LeadsTo, LocalPort, Mac, NetNumber,
+            NodeNetwork, OwnFloating, Policy, PortFilter, Protocol, RemotePort, Router, Rule, Segment,
+            Service, Source, Subnet,
         },
         spec::{self, ExternalNetwork, FloatingIp, Network, Port},
     },
@@ -73,7 +73,8 @@ fn router_address(state: &State, me: NodeId, uplinks: &[ResourceId]) -> Option<O
     }
     let (external, address) = state.app_settings().address?;
     let uplink = uplinks.iter().position(|network| *network == external)?;
-    Some(OwnFloating { address, uplink, ports: crate::routing::ports(state) })
+    let udp_ports = state.published_ports(ForwardProtocol::Udp).collect();
+    Some(OwnFloating { address, uplink, ports: crate::routing::ports(state), udp_ports })
 }
 
 /// The number that identifies the tenant router to which a network is connected.
@@ -504,6 +505,7 @@ fn everybody() -> Policy {
 /// possible.
 pub fn is_same(a: &State, b: &State) -> bool {
     a.resources.ptr_eq(&b.resources)
+        && a.level == b.level
         && a.compute.vms.ptr_eq(&b.compute.vms)
         && a.apps.router_node == b.apps.router_node
         && a.nodes.ptr_eq(&b.nodes)

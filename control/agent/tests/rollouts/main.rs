@@ -12,6 +12,7 @@ mod migrations;
 mod nodes;
 mod other_writers;
 mod persistent;
+mod ports;
 mod quiet;
 mod releases;
 #[path = "../../../scheduler/tests/town/mod.rs"]

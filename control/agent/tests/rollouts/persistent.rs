@@ -22,14 +22,14 @@ use crate::{
 pub const FILES: ResourceId = ResourceId::from_u128(9);
 const ONE: Scale = Scale { min: 1, max: 1 };
 
-fn make_persistent(app: &mut App) {
+pub fn make_persistent(app: &mut App) {
     let (access, conflicts, inherited) = (FileAccess::Local, Conflicts::Refuse, [].into());
     app.template.persistence =
         Some(Persistence { share: FILES, access, conflicts, inherited, choices: Default::default() });
     app.scale = ONE;
 }
 
-fn with_share(names: &[&str]) -> ControlPlane {
+pub fn with_share(names: &[&str]) -> ControlPlane {
     let mut city = ControlPlane::of(names);
     city.add(FILES, "files", Spec::Volume(share()));
     city

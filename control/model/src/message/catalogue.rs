@@ -251,6 +251,11 @@ crate::catalogue! {
     sources_needed() =
         "is needed: name the networks that may connect, such as --allow 203.0.113.0/24, or 0.0.0.0/0 for everybody";
     sources_need_tcp() = "needs a TCP load balancer; an HTTP one has a rule for staff";
+
+    // Published ports.
+    published_port_invalid() = "ports are numbers from 1 to 65535";
+    published_port_taken(port) = "{port} is in use; choose another port, or leave it out to get a free one";
+    too_many_published_ports(limit) = "published ports of one application: at most {limit}";
     staff_group_invalid(limit) = "a group's name has 1 to {limit} bytes, and neither control characters nor |";
     login_host_taken(label) =
         "the login page needs the host name of the application or load balancer {label}: delete that, and create it again";

@@ -62,6 +62,8 @@ pub enum Step {
     Reserved(IpRange),
     /// Drops TCP and UDP to the platform's own ports on any server.
     PlatformPorts,
+    /// Accepts TCP to a port at which the router serves sites, on any server.
+    Router(u16),
     /// Accepts the destinations that an administrator has opened for the sender's project (its [`Allowance`]s).
     Allowances,
     /// Accepts traffic to a range that the setting `reaches_servers` opens to all projects.
@@ -75,7 +77,7 @@ pub enum Step {
 impl Step {
     pub fn accepts(self) -> bool {
         match self {
-            Self::Floating | Self::Allowances | Self::Opened(_) => true,
+            Self::Floating | Self::Router(_) | Self::Allowances | Self::Opened(_) => true,
             Self::Reserved(_) | Self::PlatformPorts | Self::Servers | Self::Subnet(_) => false,
         }
     }
@@ -107,7 +109,9 @@ impl Perimeter {
 
         let mut steps = vec![Step::Floating];
         steps.extend(RESERVED.map(|text| Step::Reserved(text.parse().expect("the constant is a range"))));
-        steps.extend([Step::PlatformPorts, Step::Allowances]);
+        steps.push(Step::PlatformPorts);
+        steps.extend(network.web_ports.iter().copied().map(Step::Router));
+        steps.push(Step::Allowances);
         if network.uplinks.iter().any(|uplink| uplink.reaches_servers) {
             // A server outside this one's subnets is opened by its address alone.
             let routed =
@@ -141,6 +145,9 @@ impl Perimeter {
                 let port = payload.forwardable().map(|(_, port)| port);
                 self.servers.contains(&address)
                     && port.is_some_and(|port| self.platform_ports.contains(&port))
+            }
+            Step::Router(port) => {
+                self.servers.contains(&address) && matches!(payload, Payload::Tcp(sent) if sent == *port)
             }
             Step::Allowances => allowed.iter().any(|allowance| {
                 allowance.to.contains(address) && allowance.protocol.has(payload, IpFamily::V4)

@@ -66,6 +66,9 @@ pub struct NodeNetwork {
     pub server_addresses: BTreeSet<IpAddr>,
     /// Ports of the mesh, the replication gateway and the API: guests never reach them on a server.
     pub platform_ports: BTreeSet<u16>,
+    /// The router's ports for HTTP and HTTPS, if the city has a site: guests reach them on every server.
+    #[serde(default)]
+    pub web_ports: BTreeSet<u16>,
     /// The projects that have routers here.
     pub tenants: BTreeMap<ProjectId, Tenant>,
     /// The floating IP of the HTTP router, set only on the node that holds it. Every node also lists it in
@@ -78,14 +81,16 @@ pub struct NodeNetwork {
     pub keys: BTreeMap<IpAddr, WireGuardKey>,
 }
 
-/// A floating IP that leads to the server itself: to TCP ports on which a process listens at 0.0.0.0.
+/// A floating IP that leads to the server itself: to ports on which a process listens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnFloating {
     pub address: Ipv4Addr,
     /// The uplink on which the node answers for the address, as an index into [`NodeNetwork::uplinks`].
     pub uplink: usize,
-    /// Only these ports and ping are reachable at the address. [`NodeNetwork::platform_ports`] never are.
+    /// Only these TCP ports, `udp_ports` and ping are reachable at the address. [`NodeNetwork::platform_ports`] never are.
     pub ports: BTreeSet<u16>,
+    #[serde(default)]
+    pub udp_ports: BTreeSet<u16>,
 }
 
 /// One router, and everything behind it on this node.

@@ -1,5 +1,6 @@
 //! What the router serves for a project: host names with their certificates, and load balancers for VMs.
 
+pub mod ports;
 pub mod routing;
 pub mod staff;
 
@@ -7,7 +8,10 @@ use std::{collections::BTreeSet, net::Ipv4Addr, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
-use self::staff::AccessRule;
+use self::{
+    ports::{PublishedPort, ServiceRoute},
+    staff::AccessRule,
+};
 use crate::{ResourceId, Since, Text, Timestamp, VmId, network::IpRange, resource::label::Labels};
 
 /// The host names of an application or of an HTTP load balancer.
@@ -24,6 +28,12 @@ pub struct Site {
     /// The access rule for all of the site's host names.
     #[serde(default, with = "Since::<4>")]
     pub access: AccessRule,
+    /// Those of `routes` that lead to another port of a Compose application.
+    #[serde(default, with = "Since::<5>")]
+    pub service_routes: BTreeSet<ServiceRoute>,
+    /// The TCP and UDP ports of a Compose application.
+    #[serde(default, with = "Since::<5>")]
+    pub ports: BTreeSet<PublishedPort>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -254,7 +264,7 @@ pub enum Front {
     Closed,
 }
 
-/// The TCP ports that projects may take. Others need an administrator, because a server may use them itself.
+/// The ports that projects may take. Others need an administrator, because a server may use them itself.
 pub const BALANCER_PORTS: RangeInclusive<u16> = 20_000..=29_999;
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
 };
 
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use crate::{
     Digest, Epoch, ImageId, ProjectId, ResourceId, ResourceKey,
     database::endpoint::NodeAddress,
     network::IpRange,
-    site::{Monitor, staff::AccessRule},
+    site::{Monitor, ports::PublishedPort, staff::AccessRule},
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +26,9 @@ pub struct Routing {
     pub https: Option<SocketAddr>,
     pub routes: Vec<HttpRoute>,
     pub listeners: Vec<TcpRoute>,
-    /// Pools, keyed by names made of letters, digits and dashes.
+    #[serde(default)]
+    pub ports: Vec<PortRoute>,
+    /// Pools, keyed by names without blanks or slashes.
     pub pools: BTreeMap<String, Pool>,
     /// A host uses the first certificate that names it, and otherwise the first whose wildcard matches.
     pub certificates: Vec<HostCertificate>,
@@ -45,7 +47,7 @@ pub struct Routing {
 }
 
 /// A staff-only site. Its routes name no pool, so that they fail closed: a router of release 0.3 ignores this
-/// record, and answers them with 503.
+/// record, and answers them with 503. A route to another port of a service names its own pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestrictedSite {
     pub owner: ResourceId,
@@ -78,6 +80,15 @@ pub struct TcpRoute {
     pub sources: Option<BTreeSet<IpRange>>,
 }
 
+/// A published port. Its pool's backends expect a [greeting](super::ports::Greeting).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortRoute {
+    pub port: PublishedPort,
+    /// The addresses at which the router listens.
+    pub addresses: BTreeSet<IpAddr>,
+    pub pool: String,
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool {
     /// Without any backend, HTTP is answered with 503, and a TCP client waits a few seconds for one.
@@ -108,6 +119,9 @@ pub struct Pool {
     /// If set, only browsers that have opened one of these [links](crate::app::admin_only) are served. Others get the maintenance page.
     #[serde(default)]
     pub admin_links: Option<Vec<Digest>>,
+    /// If set, HTTP connections to the backends start with a [greeting](super::ports::Greeting) that names this port.
+    #[serde(default)]
+    pub service_port: Option<u16>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,7 +140,7 @@ pub enum Check {
 /// One destination in a pool. Its connections are closed when it leaves the pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backend {
-    /// An id that is unique in the city, made of letters, digits and dashes.
+    /// An id that is unique in the city, without blanks or slashes.
     pub id: String,
     pub place: NodeAddress,
     /// The named network namespace on that node from which `address` is reached.

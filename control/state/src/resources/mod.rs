@@ -17,6 +17,7 @@ mod network;
 pub mod perimeter;
 pub mod policy;
 mod port;
+pub mod published;
 pub(crate) mod restored;
 pub mod rules;
 mod site;

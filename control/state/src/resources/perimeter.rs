@@ -92,6 +92,7 @@ impl State {
             server_addresses: listeners().map(|listener| listener.ip()).chain(interfaces).collect(),
             // These ports also cover the replication gateway, whose TCP port has the same number as the mesh's UDP port.
             platform_ports: listeners().map(|listener| listener.port()).collect(),
+            web_ports: self.web_ports(),
             ..NodeNetwork::default()
         }
     }

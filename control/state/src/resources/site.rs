@@ -3,6 +3,7 @@
 
 use scp_model::{
     Kind, Level, Name, ProjectId, Rejection, ResourceKey, Subject, message,
+    network::node::ForwardProtocol,
     site::{
         BALANCER_PORTS, Certificate, Front, Issued, LoadBalancer, Monitor, PrivateFront, Route, Site,
         check_host, check_url_path,
@@ -12,7 +13,7 @@ use scp_model::{
     volume::Share,
 };
 
-use super::{Draft, invalid, vip, volume::share_address};
+use super::{Draft, invalid, published, vip, volume::share_address};
 use crate::{
     State,
     limits::{CA_BYTES_MAX, MESSAGE_BYTES_MAX},
@@ -25,7 +26,7 @@ const STAFF_GROUPS_MAX: usize = 10;
 const GROUP_BYTES_MAX: usize = 200;
 const STAFF_NETWORKS_MAX: usize = 100;
 const MEMBERS_MAX: usize = 200;
-const SOURCES_MAX: usize = 100;
+pub(super) const SOURCES_MAX: usize = 100;
 /// Maximum length of a generated subdomain's stem, leaving room for a number within a DNS label.
 const STEM_BYTES_MAX: usize = 55;
 
@@ -34,7 +35,7 @@ pub(super) fn site(
     key: ResourceKey,
     draft: &Draft<'_>,
     before: Option<&Site>,
-    asked: Site,
+    mut asked: Site,
 ) -> Result<Site, Rejection> {
     if asked.routes.len() > ROUTES_MAX {
         return Err(Rejection::LimitReached { what: "routes".into(), limit: ROUTES_MAX as u64 });
@@ -44,6 +45,13 @@ pub(super) fn site(
     let mut new =
         asked.routes.iter().filter(|route| before.is_none_or(|before| !before.routes.contains(route)));
     new.try_for_each(|route| route_is_free(state, key, draft.project, route))?;
+
+    asked.service_routes.retain(|further| asked.routes.contains(&further.route));
+    if before
+        .is_none_or(|before| (&before.ports, &before.service_routes) != (&asked.ports, &asked.service_routes))
+    {
+        published::check(state, key, &asked)?;
+    }
 
     let kept = before.and_then(|before| before.subdomain.clone());
     Ok(Site { subdomain: kept.or_else(|| free_subdomain(state, draft.name, draft.project)), ..asked })
@@ -87,6 +95,9 @@ pub(super) fn id_is_free(state: &State, key: ResourceKey) -> Result<(), Rejectio
 
 pub(super) fn restored(state: &State, key: ResourceKey, project: ProjectId, mut site: Site) -> Site {
     site.routes.retain(|route| route_is_free(state, key, Some(project), route).is_ok());
+    site.service_routes.retain(|further| site.routes.contains(&further.route));
+    site.ports.retain(|port| published::is_free(state, key, port));
+
     let kept = site.subdomain.take().filter(|label| is_subdomain_free(state, label));
     let other = || free_subdomain(state, state.name_of(Subject::Resource(key))?, Some(project));
     Site { subdomain: kept.or_else(other), ..site }
@@ -292,13 +303,14 @@ fn monitor_fits(monitor: &Monitor) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Whether the platform or a load balancer listens on this TCP port of the servers.
+/// Whether the platform, a load balancer or an application listens on this TCP port of the servers.
 pub(super) fn is_port_taken(state: &State, port: u16) -> bool {
     let mut nodes =
         state.nodes.values().flat_map(|node| [node.profile.mesh_address, node.profile.api_address]);
     port == 0
         || nodes.any(|address| address.port() == port)
         || state.each::<LoadBalancer>().any(|(_, other)| other.front == Front::Tcp(Some(port)))
+        || state.published_ports(ForwardProtocol::Tcp).any(|published| published == port)
 }
 
 fn free_port(state: &State, wanted: Option<u16>) -> Result<u16, Rejection> {

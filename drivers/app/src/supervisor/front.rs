@@ -7,6 +7,8 @@
 //! another port. Where an image can have `PORT` for itself, it listens at [a spare one](crate::runtime::SPARE_PORT).
 //! Connections from the project's network [always pass it](crate::neighbours).
 
+mod published;
+
 use std::{
     collections::BTreeMap,
     io,
@@ -91,6 +93,8 @@ struct Connection {
     peer: IpAddr,
     /// The destination of a neighbour's connection to one of an image's further ports.
     side: Option<SocketAddrV4>,
+    /// The port to which a service's route leads, in place of the server's.
+    other_port: Option<u16>,
     /// Whether the client is the router, and not a health check. Its requests wait for a starting process.
     is_from_router: bool,
     upstream: Mutex<Option<Upstream>>,
@@ -131,14 +135,15 @@ pub(super) async fn listen(
 ) -> io::Result<Option<Listening>> {
     let network = &instance.network;
     let order = &instance.spec.order;
-    if order.work != Work::Web || order.own_service().is_some_and(|service| service.http_port.is_none()) {
+    let is_routed = order.own_service().is_none_or(|service| service.http_port.is_some());
+    if order.work != Work::Web || !(is_routed || order.program.is_composed()) {
         return Ok(None);
     }
 
     let expects_proxy = !matches!(launch.server, WebServer::Own)
         || (order.program.is_composed() && visitors::names_trusted_proxies(order));
     let sides = side_ports::targets(order, launch);
-    if !expects_proxy {
+    if is_routed && !expects_proxy {
         let main = SocketAddrV4::new(network.address, launch.port);
         visitors::route_replies(order.key, &[&[main], &sides[..]].concat()).await?;
     }
@@ -150,7 +155,7 @@ pub(super) async fn listen(
             root: sandbox.root(),
             owner: Reader { first_id: instance.spec.first_id, user: launch.process.user.clone() },
             serving: order.program.serving.clone().unwrap_or_default(),
-            guard: Guard::new(instance, sandbox.root(), closed)?,
+            guard: Guard::new(instance, sandbox.root(), if is_routed { closed } else { &[] })?,
         },
         web_server: launch.server.clone(),
         expects_proxy,
@@ -159,6 +164,11 @@ pub(super) async fn listen(
         has_secure_process: launch.front.is_none(),
         syncer,
     });
+
+    server.accept_published()?;
+    if !is_routed {
+        return Ok(None);
+    }
 
     if launch.front.is_some() {
         server.accept(server.listen_anywhere(launch.entry_port)?);
@@ -208,6 +218,7 @@ impl Server {
                     server,
                     peer,
                     side: Some(side),
+                    other_port: None,
                     is_from_router: false,
                     upstream: Mutex::default(),
                 };
@@ -228,8 +239,14 @@ impl Server {
                 let acceptor = server.tls.as_ref().map(|identity| identity.acceptor.clone());
                 let peer = stream.peer_addr()?.ip().to_canonical();
                 let is_from_router = stream.local_addr()?.port() == FRONT_PORT;
-                let connection =
-                    Connection { server, peer, side: None, is_from_router, upstream: Mutex::default() };
+                let connection = Connection {
+                    server,
+                    peer,
+                    side: None,
+                    other_port: None,
+                    is_from_router,
+                    upstream: Mutex::default(),
+                };
                 match acceptor {
                     Some(acceptor) => connection.serve(acceptor.accept(stream).await?, is_closing).await,
                     None => connection.serve(stream, is_closing).await,
@@ -428,20 +445,20 @@ impl Connection {
             None => Duration::ZERO,
         };
 
+        let port = self.other_port.unwrap_or(self.server.port);
+        let awaits_health = self.is_from_router && self.other_port.is_none();
+
         loop {
             let connected = match source {
                 Some(source) => {
-                    instance
-                        .network
-                        .connect_from(source, (instance.network.address, self.server.port).into())
-                        .await
+                    instance.network.connect_from(source, (instance.network.address, port).into()).await
                 }
-                None => instance.network.connect(self.server.port).await,
+                None => instance.network.connect(port).await,
             };
 
             match connected {
                 Ok(stream) => {
-                    if !self.is_from_router || !instance.is_starting.load(Relaxed) {
+                    if !awaits_health || !instance.is_starting.load(Relaxed) {
                         return Ok(stream);
                     }
                     let waiting_since = *first_connected_at.get_or_insert_with(Instant::now);

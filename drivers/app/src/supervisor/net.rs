@@ -78,6 +78,18 @@ impl Network {
         socket.connect(target).await
     }
 
+    /// The same for UDP. A client's new socket takes the place of one whose router is gone.
+    pub(super) fn connect_udp_from(&self, source: SocketAddr, target: SocketAddr) -> io::Result<UdpSocket> {
+        let new = || socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::DGRAM, None);
+        let socket = self.create(&self.instance, new)?;
+        socket.set_ip_transparent_v4(true)?;
+        socket.set_reuse_address(true)?;
+        socket.set_nonblocking(true)?;
+        socket.bind(&source.into())?;
+        socket.connect(&target.into())?;
+        UdpSocket::from_std(socket.into())
+    }
+
     /// Connects to a port of the instance's namespace, on which the process or the front server listens.
     pub(super) async fn connect_to_front(&self, port: u16) -> io::Result<TcpStream> {
         self.connect_to((Ipv4Addr::LOCALHOST, port).into()).await

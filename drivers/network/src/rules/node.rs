@@ -125,6 +125,8 @@ fn elements(keys: impl IntoIterator<Item: ToString>) -> Entries {
 fn add_own(table: &mut Table, own: Option<&OwnFloating>) {
     table.set("own", "type ipv4_addr").extend(elements(own.map(|own| own.address)));
     table.set("own_ports", "type inet_service").extend(elements(own.iter().flat_map(|own| &own.ports)));
+    let udp_ports = own.iter().flat_map(|own| &own.udp_ports);
+    table.set("own_udp_ports", "type inet_service").extend(elements(udp_ports));
 
     let hook = "type filter hook prerouting priority mangle; policy accept;";
     table.chain("arrival", Chain::hooked(hook, vec!["iifname != \"lo\" ip daddr @own jump to_own".into()]));
@@ -132,6 +134,7 @@ fn add_own(table: &mut Table, own: Option<&OwnFloating>) {
     let rules = [
         "tcp dport @platform_ports drop",
         "tcp dport @own_ports accept",
+        "udp dport @own_udp_ports accept",
         // Accept ICMP errors, which path MTU discovery needs.
         "icmp type { echo-request, destination-unreachable, time-exceeded } accept",
         "drop",
@@ -179,6 +182,7 @@ fn step_rule(step: Step) -> String {
         Step::Floating => "ip daddr @floating".to_owned(),
         Step::Reserved(range) | Step::Opened(range) | Step::Subnet(range) => format!("ip daddr {range}"),
         Step::PlatformPorts => format!("ip daddr @servers {TO_PLATFORM_PORT}"),
+        Step::Router(port) => format!("ip daddr @servers tcp dport {port}"),
         Step::Allowances => return "iifname vmap @allowed".into(),
         Step::Servers => "ip daddr @servers".to_owned(),
     };

@@ -22,7 +22,7 @@ use super::{
     http::{self, Origin, Scheme},
     sockets::namespace_id,
     table::Table,
-    tcp,
+    tcp, udp,
 };
 
 const BACKLOG: u32 = 4096;
@@ -50,6 +50,8 @@ pub(super) enum Service {
     Pool {
         name: String,
         sources: Option<BTreeSet<IpRange>>,
+        /// The container's port behind a published one.
+        service_port: Option<u16>,
     },
 }
 
@@ -78,6 +80,7 @@ pub(super) struct Listeners {
     open: BTreeMap<Endpoint, Listener>,
     /// Listeners inherited from the previous process, kept until the first configuration.
     pub inherited: BTreeMap<Endpoint, Bound>,
+    udp: udp::Listeners,
     problems: Vec<String>,
 }
 
@@ -110,7 +113,7 @@ impl Listeners {
 
         let mut inherited = std::mem::take(&mut self.inherited);
         inherited.retain(|endpoint, bound| wanted.get(endpoint) == Some(&bound.namespace_id));
-        self.problems.clear();
+        self.problems = self.udp.reconcile(server).await;
 
         for (endpoint, namespace_id) in wanted {
             if self.open.contains_key(endpoint) {
@@ -207,8 +210,8 @@ async fn accept(server: Arc<Server>, endpoint: Endpoint, socket: Arc<TcpListener
             Some(Service::Web(scheme)) => {
                 http::spawn(&server, Box::new(stream), *scheme, Origin { address, app: None })
             }
-            Some(Service::Pool { name, .. }) => {
-                tcp::spawn(&server, stream, endpoint.clone(), name.clone(), address)
+            Some(Service::Pool { name, service_port, .. }) => {
+                tcp::spawn(&server, stream, endpoint.clone(), name.clone(), from, *service_port)
             }
             None => {}
         }

@@ -15,6 +15,7 @@ mod table;
 mod tcp;
 pub(crate) mod tls;
 mod tunnel;
+mod udp;
 mod workers;
 
 use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};

@@ -46,6 +46,7 @@ pub(super) struct Pool {
     pub project: Option<ProjectId>,
     pub code: Option<ImageId>,
     pub admin_links: Option<Vec<Digest>>,
+    pub service_port: Option<u16>,
     is_round_robin: bool,
     pub monitor: Option<scp_model::site::Monitor>,
     /// The name of the sticky session cookie. It differs between pools, because one host may have several pools.
@@ -83,6 +84,7 @@ impl Pool {
             project: spec.project,
             code: spec.code,
             admin_links: spec.admin_links.clone(),
+            service_port: spec.service_port,
             is_round_robin: spec.is_round_robin,
             monitor: spec.monitor.clone(),
             cookie: spec

@@ -10,7 +10,7 @@ use std::{
 use scp_model::{
     Kind, ProjectId, ResourceId, ResourceKey,
     database::endpoint::NodeAddress,
-    network::IpRange,
+    network::{IpRange, node::ForwardProtocol},
     site::{
         routing::{self, Routing},
         staff::AccessRule,
@@ -25,6 +25,7 @@ use super::{
     pool::{Pool, PoolBackend},
     tls::Certificates,
     tunnel::Peer,
+    udp,
 };
 use crate::digest;
 
@@ -35,6 +36,7 @@ pub(super) struct Table {
     pub digest: String,
     pub problems: Vec<String>,
     pub services: BTreeMap<Endpoint, Service>,
+    pub udp_services: BTreeMap<SocketAddr, udp::Service>,
     pub https_port: Option<u16>,
     /// Routes by host, longest path first.
     routes: HashMap<String, Vec<Arc<Route>>>,
@@ -87,7 +89,7 @@ impl Table {
         for route in routing.routes {
             let routing::HttpRoute { host, path, pool, allows_http, owner } = route;
             let access = table.restricted.get(&owner).cloned();
-            let pool = restricted_pools.get(&owner).unwrap_or(&pool);
+            let pool = if pool.is_empty() { restricted_pools.get(&owner).unwrap_or(&pool) } else { &pool };
 
             // Forbid plain HTTP for a site that requires a login, because its session cookie needs HTTPS.
             let allows_http = allows_http && access.as_ref().is_none_or(|access| access.groups.is_empty());
@@ -145,7 +147,33 @@ impl Table {
 
         for route in routing.listeners.iter().cloned() {
             let routing::TcpRoute { namespace, address, pool, sources } = route;
-            self.add_service(Endpoint { namespace, address }, Service::Pool { name: pool, sources });
+            self.add_service(
+                Endpoint { namespace, address },
+                Service::Pool { name: pool, sources, service_port: None },
+            );
+        }
+        for route in &routing.ports {
+            self.add_published(route);
+        }
+    }
+
+    fn add_published(&mut self, route: &routing::PortRoute) {
+        let published = &route.port;
+        for (number, port) in published.numbers().zip(published.target_numbers()) {
+            for address in route.addresses.iter().map(|address| SocketAddr::new(*address, number)) {
+                let pool = route.pool.clone();
+                let sources = published.sources.clone();
+                match published.protocol {
+                    ForwardProtocol::Tcp => {
+                        let service =
+                            Service::Pool { name: pool, sources: Some(sources), service_port: Some(port) };
+                        self.add_service(Endpoint { namespace: None, address }, service);
+                    }
+                    ForwardProtocol::Udp => {
+                        self.udp_services.insert(address, udp::Service { pool, port, sources });
+                    }
+                }
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::IpAddr,
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -11,6 +11,7 @@ use std::{
 };
 
 use scp_host::{gateway::Stream, lock};
+use scp_model::site::ports::Greeting;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
@@ -37,14 +38,17 @@ pub(super) struct Opened {
     pub stream: Box<dyn Stream>,
 }
 
-/// Serves a connection to a TCP listener, for as long as the listener admits its client's address.
+/// Serves a connection to a TCP listener, for as long as the listener admits its client's address. `service_port` is
+/// the container's port behind a published one.
 pub(super) fn spawn(
     server: &Arc<Server>,
     client: TcpStream,
     endpoint: Endpoint,
     pool: String,
-    address: IpAddr,
+    from: SocketAddr,
+    service_port: Option<u16>,
 ) {
+    let address = from.ip().to_canonical();
     let Some(permit) = server.clients.admit(address, &server.table().trusted_proxies) else { return };
     let project = server.table().pools.get(&pool).and_then(|pool| pool.project);
     if !permit.charge(project) {
@@ -56,7 +60,10 @@ pub(super) fn spawn(
     connections.spawn(async move {
         let _permit = permit;
         let is_held = server.table().pools.get(&pool).is_some_and(|pool| pool.holds_requests);
-        let opened = open_pool(&server, &pool, if is_held { HOLD_TIME } else { BACKEND_WAIT }).await?;
+        let mut opened = open_pool(&server, &pool, if is_held { HOLD_TIME } else { BACKEND_WAIT }).await?;
+        if let Some(port) = service_port {
+            greet(&mut opened.stream, Greeting::Tcp { port, client: from }).await?;
+        }
 
         let mut tables = server.table.subscribe();
         let refused = tables
@@ -66,6 +73,13 @@ pub(super) fn spawn(
             Ok(_) = refused => Err(io::ErrorKind::PermissionDenied.into()),
         }
     });
+}
+
+/// Starts a connection to the supervisor of a service.
+pub(super) async fn greet(stream: &mut (impl AsyncWrite + Unpin), greeting: Greeting) -> io::Result<()> {
+    let line = serde_json::to_string(&greeting)? + "\n";
+    stream.write_all(line.as_bytes()).await?;
+    stream.flush().await
 }
 
 /// Waits for a backend that accepts.
@@ -140,7 +154,7 @@ impl Opened {
 }
 
 /// Returns when no bytes have moved for `idle_time`, which is checked in steps. Never returns without an `idle_time`.
-async fn until_idle(has_moved: &AtomicBool, idle_time: Option<Duration>) {
+pub(super) async fn until_idle(has_moved: &AtomicBool, idle_time: Option<Duration>) {
     const STEPS: u32 = 4;
     let Some(idle_time) = idle_time else { return std::future::pending().await };
     let mut idle_steps = 0;

@@ -1,6 +1,6 @@
 //! Script commands for applications, shares and the router. An instance is `APP RELEASE JOB`, as in `shop 2 web.0`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     Command, Digest, Epoch, ImageId, Kind, ProjectId, Report, ResourceId, Timestamp, VmId,
@@ -18,8 +18,9 @@ use scp_model::{
     command::*,
     image::{ImageContent, ImageFormat, Visibility},
     message::Codes,
+    network::{IpRange, node::ForwardProtocol},
     settings::outbound::OutboundProxy,
-    site::{Certificate, Front, Issued, LoadBalancer, Site},
+    site::{Certificate, Front, Issued, LoadBalancer, Route, Site, ports},
     texts,
     unit::sandbox::Power,
 };
@@ -214,8 +215,24 @@ fn site(line: &Line<'_>) -> Site {
     let networks = list(line, "staff-networks").into_iter().map(|it| it.parse().expect("a range")).collect();
     let directories = list(line, "town-groups").into_iter();
     let directories = directories.map(|group| (group.to_string(), [name("town")].into())).collect();
+    let routes: BTreeSet<Route> = routes.collect();
+
+    // `publishes=SERVICE` leads the routes to that service, and publishes a port of it.
+    let target =
+        line.setting("publishes").map(|service| ports::ServicePort { service: name(service), port: 81 });
+    let further = |route: &Route| Some(ports::ServiceRoute { route: route.clone(), target: target.clone()? });
+    let published = target.iter().map(|target| ports::PublishedPort {
+        protocol: ForwardProtocol::Udp,
+        first: 20_000,
+        last: 20_001,
+        target: target.clone(),
+        sources: [IpRange::ALL_IPV4].into(),
+    });
+
     Site {
-        routes: routes.collect(),
+        service_routes: routes.iter().filter_map(further).collect(),
+        ports: published.collect(),
+        routes,
         access: scp_model::site::staff::AccessRule { groups, networks, directories },
         ..Site::default()
     }

@@ -9,6 +9,7 @@ use hyper::{
     http::request::Parts,
 };
 use scp_host::lock;
+use scp_model::site::ports::Greeting;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -20,6 +21,7 @@ use super::{
 use crate::serve::{
     backend::Lease,
     pool::{Choice, HOLD_TIME, Pool, STICKY_COOKIE_PREFIX},
+    tcp,
 };
 
 const BACKENDS_TRIED_MAX: usize = 8;
@@ -205,7 +207,10 @@ impl<'a> Forward<'a> {
         let server = &self.client.server;
         // Box this future, because it is large and most requests do not need it.
         let connect = Box::pin(async {
-            let stream = backend.connect(&server.sockets, choice.connect_timeout).await?;
+            let mut stream = backend.connect(&server.sockets, choice.connect_timeout).await?;
+            if let Some(port) = pool.service_port {
+                tcp::greet(&mut stream, Greeting::Http { port }).await?;
+            }
             upstream::handshake(server, backend, stream, pool.has_inner_tls, self.is_websocket).await
         });
 

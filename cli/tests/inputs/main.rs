@@ -157,6 +157,11 @@ fn a_compose_file_becomes_one_application_with_a_managed_database() {
     play(&Options { count: 2, libvirt: true }, &["compose"]);
 }
 
+#[test]
+fn the_other_ports_of_a_compose_file_get_routes_or_are_published() {
+    play(&Options { count: 2, libvirt: true }, &["ports"]);
+}
+
 /// Runs only with the slow tests.
 #[test]
 fn a_compose_update_replaces_containers_and_keeps_volumes() {

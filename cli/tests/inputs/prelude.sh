@@ -91,6 +91,7 @@ within() {
 . "$HERE/database-hardship.sh"
 . "$HERE/apps.sh"
 . "$HERE/compose.sh"
+. "$HERE/ports.sh"
 . "$HERE/containers.sh"
 . "$HERE/runtimes.sh"
 . "$HERE/logins.sh"

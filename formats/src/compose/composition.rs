@@ -112,7 +112,7 @@ impl Prepared {
         };
         let web = options.web.as_ref().or(recorded_web);
         project.is_staff_only = self.is_staff_only(before);
-        project.route(web.map(String::as_str), before);
+        project.route(name, web.map(String::as_str), before);
 
         let closed_paths = project.closed_paths();
         let mut record = databases.record.clone();

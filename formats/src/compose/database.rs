@@ -255,6 +255,11 @@ impl Project {
             all.managed.push(managed(service, engine, before, read_file));
             all.hosts.extend(service.spec.aliases.iter().chain([name]).cloned());
             managed_ports.insert(name.clone(), engine.port());
+            if !service.ports.is_empty() {
+                let command = "scpctl db public NAME --allow CIDR";
+                self.report
+                    .note(&service.place, texts::managed_database_not_published(&name).colon(&command));
+            }
         }
 
         super::service::separate(&mut self.services, &managed_ports);

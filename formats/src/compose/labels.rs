@@ -113,6 +113,15 @@ impl Project {
             }
         }
 
+        for (name, service) in &self.services {
+            let is_restricted =
+                || service.labels.iter().any(|(key, label)| !scopes(key, &label.value, &all).is_empty());
+            if service.spec.http_port.is_none() && !service.ports.is_empty() && is_restricted() {
+                let remedy = texts::restrict_add_staff_network_cidr();
+                self.report.warn(&service.place, texts::labels_do_not_guard_other_ports(&name), remedy);
+            }
+        }
+
         paths
     }
 }

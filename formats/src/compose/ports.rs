@@ -1,11 +1,11 @@
-//! Published ports, and the choice of the one that gets the route.
+//! Published ports, and the choice of the one that gets the route. The others open nothing until their owner asks for it.
 
 use std::collections::BTreeSet;
 
 use scp_client::v1;
-use scp_model::app::service::INTERNAL_VARIABLE;
+use scp_model::{app::service::INTERNAL_VARIABLE, site::ports::range_text};
 
-use super::{Node, Place, Project, Report, keys, report::items};
+use super::{Node, Place, Project, Report, keys, report::items, scalars::split_tag};
 use crate::texts;
 
 /// Ports of TLS, mail, databases, queues and other protocols that are not plain HTTP, so the router cannot
@@ -17,6 +17,20 @@ const NOT_HTTP: [u16; 28] = [
 /// Ports of search engines, and of the consoles of mail catchers and queues. These often have no login, so
 /// only `--web` routes to them.
 const INTERNAL: [u16; 7] = [1080, 5555, 8025, 8123, 8983, 9200, 15672];
+/// Parts of the names of images that administer another service. They get the route only if nothing else can.
+const CONSOLES: [&str; 9] = [
+    "adminer",
+    "phpmyadmin",
+    "pgadmin",
+    "pgweb",
+    "mongo-express",
+    "redis-commander",
+    "redisinsight",
+    "kibana",
+    "dashboard",
+];
+/// Ports that a server needs for SSH, the router and the API.
+const OF_SERVERS: [u16; 4] = [22, 80, 443, 8443];
 
 /// A port of a service, or a range of ports.
 pub struct Port {
@@ -33,6 +47,19 @@ impl Port {
     /// Whether the file publishes the port at one address of the host only, as for a proxy or an SSH tunnel.
     fn is_bound(&self) -> bool {
         !matches!(self.address.as_str(), "" | "0.0.0.0" | "::")
+    }
+
+    fn may_be_http(&self) -> bool {
+        self.protocol == "tcp" && !NOT_HTTP.contains(&self.first)
+    }
+
+    /// The command that publishes the port, at the number that the file has for it.
+    fn publish_command(&self, app: &str, target: &str) -> String {
+        let outer = range(&self.published).map(|(first, _)| first);
+        match outer.filter(|first| *first > 0 && !OF_SERVERS.contains(first)) {
+            Some(outer) => format!("scpctl app port publish {app} {target} --port {outer} --allow CIDR"),
+            None => format!("scpctl app port publish {app} {target} --allow CIDR"),
+        }
     }
 }
 
@@ -84,7 +111,7 @@ fn range(text: &str) -> Option<(u16, u16)> {
 
 impl Project {
     /// Gives at most one service its `http_port`, and reports the other ports.
-    pub(super) fn route(&mut self, stated: Option<&str>, before: Option<&v1::App>) {
+    pub(super) fn route(&mut self, app: &str, stated: Option<&str>, before: Option<&v1::App>) {
         let chosen = match stated {
             Some(stated) => self.stated_port(stated),
             None => self.detected_port(before),
@@ -95,12 +122,42 @@ impl Project {
                 Some((routed, port)) if routed == name => Some(*port),
                 _ => None,
             };
-            for Port { first, last, protocol, place, .. } in &service.ports {
-                if service.spec.http_port != Some(*first) || protocol != "tcp" || first != last {
-                    let end = if first == last { String::new() } else { format!("-{last}") };
-                    let message =
-                        texts::not_published_other_services_reach(&format!("{first}{end}/{protocol}"), &name);
-                    self.report.note(place, message);
+        }
+        self.report_other_ports(app, before);
+    }
+
+    /// Names the commands that open the ports without the route, unless the application has them open.
+    fn report_other_ports(&mut self, app: &str, before: Option<&v1::App>) {
+        let published = before.into_iter().flat_map(|before| &before.ports).map(|port| port.target.as_str());
+        let routed =
+            before.into_iter().flat_map(|before| &before.service_routes).map(|route| route.target.as_str());
+        let open: BTreeSet<&str> =
+            published.chain(routed).map(|target| target.trim_end_matches("/tcp")).collect();
+
+        for (name, service) in &self.services {
+            for port in &service.ports {
+                let numbers = range_text(&(port.first..=port.last));
+                let shown = format!("{numbers}/{}", port.protocol);
+                let is_single_tcp = port.protocol == "tcp" && port.first == port.last;
+                let target = format!("{name}:{}", shown.trim_end_matches("/tcp"));
+                if (is_single_tcp && service.spec.http_port == Some(port.first))
+                    || open.contains(target.as_str())
+                {
+                    continue;
+                }
+
+                let unpublished = texts::not_published_other_services_reach(&shown, &name);
+                if port.protocol == "sctp" {
+                    self.report.note(&port.place, unpublished);
+                    continue;
+                }
+                let publish = texts::to_publish_it().colon(&port.publish_command(app, &target));
+                self.report.note(&port.place, scp_model::texts::sentences(&unpublished, &publish));
+
+                if is_single_tcp && port.may_be_http() {
+                    let command = format!("scpctl app route add {app} HOST --to {target}");
+                    self.report
+                        .note(&port.place, texts::http_port_can_have_route(&shown, &name).colon(&command));
                 }
             }
         }
@@ -125,9 +182,7 @@ impl Project {
     fn detected_port(&mut self, before: Option<&v1::App>) -> Option<(String, u16)> {
         let mut candidates: Vec<(&String, &Port)> = Vec::new();
         for (name, service) in self.services.iter().filter(|(_, service)| service.engine().is_none()) {
-            let is_http = |port: &&Port| {
-                port.protocol == "tcp" && !NOT_HTTP.contains(&port.first) && !INTERNAL.contains(&port.first)
-            };
+            let is_http = |port: &&Port| port.may_be_http() && !INTERNAL.contains(&port.first);
             candidates.extend(service.ports.iter().filter(is_http).map(|port| (name, port)));
         }
         // Prefer the service that was published before. An update must not expose another, such as a database
@@ -168,6 +223,14 @@ impl Project {
             candidates.clear();
         }
 
+        if let Some((routed, service)) = earlier
+            && let Some((_, port)) = candidates
+                .iter()
+                .find(|(name, port)| *name == routed && service.http_port == Some(port.first))
+        {
+            return Some((routed.clone(), port.first));
+        }
+
         if candidates.iter().any(|(_, port)| port.published == "80") {
             candidates.retain(|(_, port)| port.published == "80");
         }
@@ -181,14 +244,32 @@ impl Project {
             }
             0 => self.report.warn(&self.place, texts::no_http_port_published_so(), remedy),
             _ => {
+                // Visitors come to a service that is no console, and that no other candidate builds on.
+                let is_needed = |name: &String| {
+                    candidates
+                        .iter()
+                        .any(|(other, _)| self.services[*other].spec.depends_on.contains_key(name))
+                };
+                let is_console = |name: &String| {
+                    let (image, _) = split_tag(self.services[name].spec.image.as_deref().unwrap_or_default());
+                    CONSOLES.iter().any(|console| image.contains(console))
+                };
+                let ranked = candidates.iter().copied();
+                let (name, port) = ranked
+                    .min_by_key(|&(name, port)| (is_console(name), is_needed(name), port.place.line))?;
+
                 let choices: Vec<String> =
                     distinct.iter().map(|(name, port)| format!("{name}:{port}")).collect();
-                let (_, first_port) = candidates[0];
-                self.report.refuse(
-                    &first_port.place,
-                    texts::only_one_can_get_route(&choices.join(", ")),
-                    remedy,
-                );
+                let choices = choices.join(", ");
+                // An update must not move the route to a port that nobody has chosen.
+                if earlier.is_some() {
+                    self.report.refuse(&port.place, texts::only_one_can_get_route(&choices), remedy);
+                    return None;
+                }
+
+                let chosen = texts::one_port_gets_route(&format!("{name}:{}", port.first), &choices);
+                self.report.warn(&port.place, chosen, texts::name_another_with_web());
+                return Some((name.clone(), port.first));
             }
         }
         None

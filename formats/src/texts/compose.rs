@@ -112,6 +112,12 @@ scp_model::catalogue! {
 
     port_or_published_port_such() = "PORT or PUBLISHED:PORT, such as 8080:80";
     not_published_other_services_reach(port, name) = "{port} of {name} is not published; the other services reach it";
+    to_publish_it() = "To publish it for the networks that you name";
+    http_port_can_have_route(port, name) = "if {port} of {name} serves HTTP, it can have a route of its own";
+    one_port_gets_route(chosen, choices) = "of the HTTP ports {choices}, the application's route leads to {chosen}";
+    name_another_with_web() = "To choose another, add --web SERVICE:PORT";
+    managed_database_not_published(name) = "the ports of {name} are not published. A managed database can get a public address";
+    labels_do_not_guard_other_ports(name) = "the labels of {name} restrict access, but a route or published port that you add for it does not obey them";
     restrict_add_staff_network_cidr() = "To restrict it, add --staff-network CIDR";
     write_service_port_with_port() = "Write SERVICE:PORT with the port inside the container, or none";
     web_names_no_port_service(stated) = "--web {stated} names no port of a service";

@@ -1,5 +1,7 @@
 //! Resolves the resources that a request refers to, and checks the permissions that some new resources need.
 
+use std::ops::RangeInclusive;
+
 use scp_api_core::{
     authorize::{Action, Scope},
     call::Call,
@@ -55,13 +57,17 @@ pub fn may_grant(call: &Call, external: Option<ResourceId>) -> Result<(), Proble
 /// Checks the permission to open a load balancer's port, if it is outside the range for tenants.
 pub fn may_open_port(call: &Call, balancer: &LoadBalancer) -> Result<(), Problem> {
     match balancer.front {
-        Front::Tcp(Some(port)) if !BALANCER_PORTS.contains(&port) => {
-            call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
-                problem.remedy(
-                    "Choose a port from 20000 to 29999, or leave it out. Other ports need an operator.",
-                )
-            })
-        }
-        Front::Tcp(_) | Front::Http(_) | Front::Private(_) | Front::Closed => Ok(()),
+        Front::Tcp(Some(port)) => may_use_ports(call, &(port..=port)),
+        Front::Tcp(None) | Front::Http(_) | Front::Private(_) | Front::Closed => Ok(()),
     }
+}
+
+/// The same for any ports of the router.
+pub fn may_use_ports(call: &Call, ports: &RangeInclusive<u16>) -> Result<(), Problem> {
+    if BALANCER_PORTS.contains(ports.start()) && BALANCER_PORTS.contains(ports.end()) {
+        return Ok(());
+    }
+    call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
+        problem.remedy("Choose a port from 20000 to 29999, or leave it out. Other ports need an operator.")
+    })
 }

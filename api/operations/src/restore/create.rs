@@ -36,7 +36,7 @@ use super::{
 use crate::{
     admission::{
         image::data_keeps_policy,
-        resource::{may_grant, may_open_port},
+        resource::{may_grant, may_open_port, may_use_ports},
     },
     texts,
 };
@@ -144,6 +144,7 @@ fn addresses(spec: &Spec) -> Vec<String> {
 
     if let Some(site) = spec.site() {
         all.extend(site.routes.iter().map(ToString::to_string).chain(site.subdomain.clone()));
+        all.extend(site.ports.iter().map(ToString::to_string));
     }
     all
 }
@@ -266,6 +267,10 @@ impl Creation {
                     may_grant(&self.rehearsal, self.rehearsal.state.bridged_to(subnet.network))?
                 }
                 Spec::LoadBalancer(balancer) => may_open_port(&self.rehearsal, balancer)?,
+                // The data returns also for somebody who may not take a port. A warning names what is missing.
+                Spec::App(app) => {
+                    app.site.ports.retain(|port| may_use_ports(&self.rehearsal, &port.numbers()).is_ok())
+                }
                 Spec::Volume(volume) if fills => {
                     let call = &self.rehearsal;
                     let project = selection.project;

@@ -146,6 +146,13 @@ scp_model::catalogue! {
     balancer_is_idle() = "it has no listener, or none of its members is meant to be running";
     paused_by_user() = "a user has paused it";
     not_one_own_routes(route) = "{route} is not one of its own routes";
+    ports_need_compose_file() = "only an application from a Compose file has services with ports of their own";
+    not_service_and_port(text) = "{text} is not a service and a port inside its container, such as git:22 or video:10000/udp";
+    no_such_container(service, known) = "{service} is not one of the application's containers: {known}";
+    route_leads_to_one_port() = "a route leads to one TCP port";
+    port_not_published(port) = "{port} is not one of its published ports";
+    ports_are_ipv4() = "ports are published over IPv4 only";
+    no_free_router_port() = "the router has too few free ports from 20000 to 29999";
 
     application_not_deployed_too_few(what) = "the application was not deployed: too few servers have the capacity for {what}";
     database() = "its database";

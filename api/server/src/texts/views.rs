@@ -1,6 +1,13 @@
 //! What the views of objects explain.
 
 scp_model::catalogue! {
+    port_held_no_service(service) = "the live release has no service {service}";
+    port_held_old_instance() = "the application has run since before the city's upgrade, and needs a restart";
+    port_held_quiet() = "the application is quiet";
+    port_held_unconfirmed() = "the release is not confirmed";
+    port_held_guarded() = "the port has a route, and its clients would go around the staff rule or the closed paths";
+    port_not_served(port) = "{port} is not served";
+
     event_no_longer_has_two_person(subject) = "{subject} no longer has a two-person rule of its own";
     event_has_two_person_rule_with(subject, approvers) = "{subject} has a two-person rule with {approvers} approvers";
     event_has_new_request(subject, number, detail) = "{subject} has the new request {number}: {detail}";

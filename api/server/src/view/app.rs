@@ -46,6 +46,7 @@ fn warnings(state: &State, record: AppRecord<'_>) -> Vec<String> {
         warnings.push(texts::gets_no_security_updates_any(&root).into());
     }
     warnings.extend(super::app_logins::unknown_logins(state, record));
+    warnings.extend(super::app_ports::warnings(state, record));
     warnings
 }
 
@@ -74,6 +75,8 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         url: routes.first().map(|route| state.app_settings().url(&route.host, &path(&route.path))),
         routes: routes.iter().map(ToString::to_string).collect(),
         default_route: !spec.site.omits_default_route,
+        service_routes: super::app_ports::routes(record),
+        ports: super::app_ports::ports(state, record),
         router_addresses: router_addresses(state),
         allow_http: spec.site.allows_http,
         staff_only: staff_only(state, &spec.site),

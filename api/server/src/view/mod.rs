@@ -6,6 +6,7 @@ mod alerts;
 mod app;
 pub(crate) mod app_logins;
 mod app_notices;
+mod app_ports;
 mod app_service;
 pub(crate) mod approvals;
 pub(crate) mod audit;

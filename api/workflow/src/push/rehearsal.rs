@@ -24,6 +24,9 @@ impl AppPush {
         let mut change = AppChange {
             add_routes: Vec::new(),
             remove_routes: Vec::new(),
+            add_service_routes: BTreeMap::new(),
+            publish: Vec::new(),
+            unpublish: Vec::new(),
             default_route: None,
             // A stopped copy would pass without having started the release.
             running: None,

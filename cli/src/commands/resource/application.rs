@@ -10,6 +10,7 @@ mod login;
 pub(super) mod logs;
 mod persistent;
 mod pipe;
+mod port;
 mod pull;
 mod push;
 mod route;
@@ -104,6 +105,9 @@ pub enum Command {
     /// Its host names
     #[command(subcommand, visible_alias = "routes")]
     Route(route::Command),
+    /// The TCP and UDP ports of its Compose file that clients reach
+    #[command(subcommand, visible_alias = "ports")]
+    Port(port::Command),
     /// Where its instances are, and why there are no more: the reason for each node, and the remedy
     Explain {
         /// Name or id of the application
@@ -155,6 +159,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Install(args) => catalog::install(args, app).await,
         Command::Tasks(command) => tasks::run(command, app).await,
         Command::Route(command) => route::run(command, app).await,
+        Command::Port(command) => port::run(command, app).await,
         Command::Ca { browsers, domain } => settings::authority(*browsers, domain, app).await,
         Command::Settings(args) => settings::run(args, app).await,
         Command::Runtime(command) => runtime::run(command, app).await,

@@ -291,7 +291,10 @@ pub async fn delete_if_unused(name: &str, project: Option<&Reference>, app: &App
         return Ok(());
     };
 
-    let of_apps = list_in_project::<v1::App>(project, app).await?.into_iter().flat_map(|app| app.spec.routes);
+    let of_apps = list_in_project::<v1::App>(project, app).await?.into_iter().flat_map(|app| {
+        let further = app.spec.service_routes.into_iter().map(|further| further.route);
+        app.spec.routes.into_iter().chain(further)
+    });
     let of_balancers = list_in_project::<LoadBalancer>(project, app)
         .await?
         .into_iter()

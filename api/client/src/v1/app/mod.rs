@@ -4,6 +4,7 @@ pub(super) mod capacity;
 pub(super) mod catalog;
 pub(super) mod login;
 pub(super) mod package;
+mod ports;
 mod program;
 pub(super) mod services;
 
@@ -12,7 +13,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-pub use self::program::{AppClosedPath, AppProgram, AppServing, ProgramError};
+pub use self::{
+    ports::{AppPort, AppPortPublish, AppServiceRoute},
+    program::{AppClosedPath, AppProgram, AppServing, ProgramError},
+};
 use super::{
     AppLogins, AppOrigin, AppOriginSet, AppServiceStatus, BindingLogin, Reference, StaffOnly, StatedLogin,
     Time,
@@ -42,6 +46,11 @@ pub struct App {
     pub routes: Vec<String>,
     /// Whether the application's name below the city's domain is served.
     pub default_route: bool,
+    /// The routes to other ports of a Compose file's services. They are not in `routes`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub service_routes: Vec<AppServiceRoute>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<AppPort>,
     /// The addresses to which those names have to resolve.
     pub router_addresses: Vec<String>,
     /// Plain HTTP is served too.
@@ -365,6 +374,14 @@ pub struct AppChange {
     /// Routes to add, as `HOST` or `HOST/PATH`.
     pub add_routes: Vec<String>,
     pub remove_routes: Vec<String>,
+    /// Routes to add, each with the `SERVICE:PORT` of a Compose file to which it leads. `remove_routes` removes them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub add_service_routes: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub publish: Vec<AppPortPublish>,
+    /// Published ports to close, such as `2222` or `10000/udp`. Any port of a range closes all of it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unpublish: Vec<String>,
     /// Whether the application's name below the city's domain is served.
     pub default_route: Option<bool>,
     pub allow_http: Option<bool>,

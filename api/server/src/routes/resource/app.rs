@@ -9,6 +9,7 @@ mod inherited_rule;
 mod kept_data;
 mod logins;
 pub(super) mod package;
+mod ports;
 mod region;
 pub(crate) mod revert;
 mod services;
@@ -93,6 +94,7 @@ impl Served for App {
         };
 
         change_site(&mut app.site, &body.add_routes, &body.remove_routes, body.allow_http, invalid);
+        ports::change(lookup, &mut app, body, invalid);
         invalid.take("staff_only", inherited_rule::apply(lookup, &self.template, &mut app, body));
         change_access(lookup.state, &mut app.site, body.staff_only.as_ref(), invalid);
         app.site.omits_default_route =
@@ -134,6 +136,10 @@ impl Served for App {
 
         Some(Spec::App(app))
     }
+
+    fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), v1::Problem> {
+        after.map_or(Ok(()), |after| ports::may_publish(call, &self.site, &after.site))
+    }
 }
 
 impl Made for App {
@@ -157,6 +163,10 @@ impl Made for App {
         let template =
             Template { region: lookup.state.region(), ..Template::new(ImageId::default(), MEMORY_MIB) };
         Self { network, ..Self::new(template) }.changed(lookup, &body.settings, invalid)
+    }
+
+    fn may_be_made(&self, call: &Call) -> Result<(), v1::Problem> {
+        ports::may_publish(call, &Site::default(), &self.site)
     }
 }
 

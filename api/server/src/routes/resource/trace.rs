@@ -219,6 +219,7 @@ fn at_perimeter(step: Step, traced: &Traced<'_>) -> String {
         Step::PlatformPorts => {
             format!("{packet} at the server {to} is a port of the platform, which VMs never reach")
         }
+        Step::Router(_) => format!("{packet} at the server {to} is the router, which all projects reach"),
         Step::Allowances => format!("an administrator allowed {packet} to {to} for project {project}"),
         Step::Opened(range) => {
             format!("an external network opens the servers' network {range} to all projects")

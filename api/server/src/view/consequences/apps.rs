@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use scp_model::{
     Kind, ResourceId, ResourceKey, Subject,
     app::{App, logins::Logins, status::AppStatus},
-    site::Site,
+    site::{Site, ports::PublishedPort},
     unit::sandbox::Power,
 };
 use scp_state::State;
@@ -165,7 +165,30 @@ fn report_site(out: &mut Report<'_>, key: ResourceKey) {
         out.add(Effect::Interrupts, &site, texts::would_lose_address(&site, route));
     }
 
+    for further in &old.service_routes {
+        if new.is_none_or(|new| !new.routes.contains(&further.route)) {
+            out.add(Effect::Interrupts, &site, texts::would_lose_address(&site, &further.route));
+        }
+    }
+    report_ports(out, &site, old, new);
+
     if let Some(new) = new {
         access::report_rule(out, &site, &old.access, &new.access);
+    }
+}
+
+fn report_ports(out: &mut Report<'_>, site: &Object, old: &Site, new: Option<&Site>) {
+    let is_same =
+        |a: &PublishedPort, b: &PublishedPort| a.protocol == b.protocol && a.numbers() == b.numbers();
+    let new_ports = || new.into_iter().flat_map(|new| &new.ports);
+    for port in old.ports.iter().filter(|port| !new_ports().any(|other| is_same(port, other))) {
+        out.add(Effect::Interrupts, site, texts::would_lose_address(site, port));
+    }
+
+    let nobody = BTreeSet::new();
+    for port in new_ports() {
+        let former = old.ports.iter().find(|other| is_same(port, other));
+        let admitted = former.map_or(&nobody, |former| &former.sources);
+        access::report_sources(out, site, Some(admitted), Some(&port.sources));
     }
 }

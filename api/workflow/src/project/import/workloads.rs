@@ -244,6 +244,20 @@ impl Import<'_> {
             self.attempt(&format!("the route {route}"), added)?;
         }
 
+        for v1::AppServiceRoute { route, target, .. } in &spec.service_routes {
+            let add_service_routes = [(route.clone(), target.clone())].into();
+            let change = v1::AppChange { add_service_routes, ..Default::default() };
+            let added = client.change_resource::<v1::App>(&imported.id, None, &change).await;
+            self.attempt(&format!("the route {route}"), added)?;
+        }
+        for v1::AppPort { published, port, target, allow, .. } in &spec.ports {
+            let publish =
+                v1::AppPortPublish { target: target.clone(), port: Some(*port), allow: allow.clone() };
+            let change = v1::AppChange { publish: vec![publish], ..Default::default() };
+            let added = client.change_resource::<v1::App>(&imported.id, None, &change).await;
+            self.attempt(&format!("the published port {published} of {name}"), added)?;
+        }
+
         Ok(())
     }
 

@@ -20,6 +20,9 @@ pub enum Command {
         /// The host name, which must resolve to the router
         #[arg(value_name = "HOST[/PATH]")]
         route: String,
+        /// Another HTTP port of its Compose file than the one that gets its requests
+        #[arg(long, value_name = "SERVICE:PORT")]
+        to: Option<String>,
         #[command(flatten)]
         files: Files,
         /// Serve plain HTTP too, at all of the application's routes
@@ -43,9 +46,12 @@ pub enum Command {
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let mut change = AppChange::default();
     let found = match command {
-        Command::Add { name, route, files, allow_http } => {
+        Command::Add { name, route, to, files, allow_http } => {
             let files = files.read()?;
-            change.add_routes = vec![route.clone()];
+            match to {
+                Some(target) => change.add_service_routes = [(route.clone(), target.clone())].into(),
+                None => change.add_routes = vec![route.clone()],
+            }
             change.allow_http = allow_http.then_some(true);
 
             let found = change::apply(name, &change, false, app).await?;
@@ -77,22 +83,35 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 #[derive(serde::Serialize)]
 struct Route<'a> {
     route: &'a str,
+    /// The service and port, unless the route leads to those that get the application's requests.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    to: Option<&'a str>,
     /// `None` if the route uses the city's certificate.
     certificate: Option<&'a scp_client::v1::Certificate>,
 }
 
 async fn list(found: &Application, app: &App) -> Result<()> {
     let all = certificate::of_project(found.project.as_ref(), app).await?;
-    let routes = found.spec.routes.iter().map(|route| {
+    for further in &found.spec.service_routes {
+        if let Some(why) = &further.held {
+            app.out.talk(format!("warning: {} is not served: {why}", further.route));
+        }
+    }
+
+    let own = found.spec.routes.iter().map(|route| (route, None));
+    let further =
+        found.spec.service_routes.iter().map(|further| (&further.route, Some(further.target.as_str())));
+    let routes = own.chain(further).map(|(route, to)| {
         let certificate = all
             .iter()
             .map(|certificate| &certificate.spec)
             .find(|spec| spec.host == certificate::host(route));
-        Route { route, certificate }
+        Route { route, to, certificate }
     });
 
     let row = |route: &Route<'_>| {
-        [route.route.into(), route.certificate.map_or("the city's".into(), certificate::summary)]
+        let to = route.to.map(|target| format!(" -> {target}")).unwrap_or_default();
+        [format!("{}{to}", route.route), route.certificate.map_or("the city's".into(), certificate::summary)]
     };
     app.out
         .data(&routes.collect::<Vec<_>>(), |routes| table(["ROUTE", "CERTIFICATE"], routes.iter().map(row)))

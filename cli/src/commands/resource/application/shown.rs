@@ -15,6 +15,15 @@ fn describe_database(database: &v1::AppDatabase) -> String {
     )
 }
 
+fn describe_service_route(further: &v1::AppServiceRoute) -> String {
+    format!("{} -> {}", further.route, further.target)
+}
+
+fn describe_port(port: &v1::AppPort) -> String {
+    let held = if port.held.is_some() { " (not served)" } else { "" };
+    format!("{} -> {}, from {}{held}", port.published, port.target, port.allow.join(", "))
+}
+
 /// Formats the list of an application's variables, without the internal ones that hold its services' command arguments.
 fn variables(env: &[String]) -> String {
     let marker = format!("/{ARGUMENT_PREFIX}");
@@ -102,6 +111,8 @@ impl Shown for v1::App {
             ("url", url),
             ("visitors", visitors.into()),
             ("routes", self.routes.join(", ")),
+            ("service routes", lines(self.service_routes.iter().map(describe_service_route))),
+            ("published ports", lines(self.ports.iter().map(describe_port))),
             ("router addresses", self.router_addresses.join(", ")),
             ("plain http", yes_no(self.allow_http)),
             ("access", super::super::staff::describe(self.staff_only.as_ref())),

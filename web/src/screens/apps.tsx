@@ -21,6 +21,7 @@ import { accessOf } from "./app/access";
 import { AdminOnly } from "./app/admin-only";
 import { FailedUpdate, FailureLog } from "./app/failed-update";
 import { UnknownLogins } from "./app/logins";
+import { ServicePorts } from "./app/ports";
 import { AppLog, Services } from "./app/services";
 import {
   APPS,
@@ -147,22 +148,26 @@ const Releases = ({ item }: { item: App }) => (
 function Routes({ item }: { item: App }) {
   const isDefault = (route: string) => item.default_route && route === item.routes.at(-1);
   const port = /^https:\/\/[^/]*(:\d+)/.exec(item.url ?? "")?.[1] ?? "";
+  const urlOf = (route: string) => `https://${route.replace(/^[^/]*/, `$&${port}`)}`;
   return (
-    <Section title={t("Routes")} aside={<Actions of={[addRoute(item), restrict(item)]} />}>
-      <Table
-        label={t("Routes")}
-        rows={item.routes}
-        columns={[
-          [t("Address"), (route) => <WebLink url={`https://${route.replace(/^[^/]*/, `$&${port}`)}`} />],
-          [t("Who may open it"), () => accessOf(item.staff_only)],
-          [t("Has to resolve to"), () => <Codes of={item.router_addresses} />],
-          may.change(item) && [
-            "",
-            (route) => !isDefault(route) && <ActionButton action={removeRoute(item, route)} look="small" />,
-          ],
-        ]}
-      />
-    </Section>
+    <>
+      <Section title={t("Routes")} aside={<Actions of={[addRoute(item), restrict(item)]} />}>
+        <Table
+          label={t("Routes")}
+          rows={item.routes}
+          columns={[
+            [t("Address"), (route) => <WebLink url={urlOf(route)} />],
+            [t("Who may open it"), () => accessOf(item.staff_only)],
+            [t("Has to resolve to"), () => <Codes of={item.router_addresses} />],
+            may.change(item) && [
+              "",
+              (route) => !isDefault(route) && <ActionButton action={removeRoute(item, route)} look="small" />,
+            ],
+          ]}
+        />
+      </Section>
+      <ServicePorts app={item} urlOf={urlOf} />
+    </>
   );
 }
 

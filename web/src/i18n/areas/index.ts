@@ -11,6 +11,7 @@ export type AreaMessage =
   | keyof typeof import("./health").texts
   | keyof typeof import("./machines").texts
   | keyof typeof import("./people").texts
+  | keyof typeof import("./ports").texts
   | keyof typeof import("./setup").texts
   | keyof typeof import("./shell").texts
   | keyof typeof import("./storage").texts;

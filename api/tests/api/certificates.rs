@@ -73,3 +73,26 @@ async fn a_certificate_that_is_no_longer_renewed_gets_notice_of_its_expiry() {
     use_directory(&city, "").await;
     assert!(warns().await);
 }
+
+#[tokio::test]
+async fn the_latest_upload_serves_every_name_of_its_project_that_it_covers() {
+    let city = crate::city::city().await;
+    let balancer = |name: &str| {
+        let settings = json!({ "add_routes": [format!("{name}.town.example")] });
+        json!({ "name": name, "protocol": "http", "settings": settings })
+    };
+    // The fake node treats a certificate chain's text as the name that it is valid for.
+    let upload = |name: &str| json!({ "name": name, "files": { "chain": "*.town.example", "key": "key" } });
+    assert_eq!(city.post("member", "/v1/certificates", upload("*.town.example")).await.invalid(), ["name"]);
+
+    for (user, name) in [("member", "staff"), ("member", "www"), ("stranger", "library")] {
+        city.post(user, "/v1/load-balancers", balancer(name)).await.ok();
+    }
+    let first = city.post("member", "/v1/certificates", upload("www.town.example")).await.ok();
+    assert_eq!(first["serves"], json!(["staff.town.example", "www.town.example"]));
+
+    city.post("member", "/v1/load-balancers", balancer("maps")).await.ok();
+    let renewed = city.post("member", "/v1/certificates", upload("*.town.example")).await.ok();
+    assert_eq!(renewed["id"], first["id"]);
+    assert_eq!(renewed["serves"], json!(["maps.town.example", "staff.town.example", "www.town.example"]));
+}

@@ -584,7 +584,7 @@ pub async fn provide_certificate(
         let query =
             v1::ListQuery { project: project.map(|project| project.id.clone()), ..v1::ListQuery::default() };
         let all: Vec<Resource<Certificate>> = collect(query, |query| client.list_resources(query)).await?;
-        let existing = all.into_iter().find(|certificate| certificate.spec.host == name);
+        let existing = all.into_iter().find(|certificate| certificate.spec.is_for(name));
         match CertificateSource::of(
             name,
             existing.as_ref().map(|existing| &existing.spec),

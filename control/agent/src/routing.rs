@@ -3,7 +3,7 @@
 //! A node barred from a project's data serves none of its routes: requests pass through the router in plain text.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
@@ -75,9 +75,7 @@ pub fn is_same(a: &State, b: &State) -> bool {
 /// The names for which the router has certificates from the city's CA.
 pub fn certified_names(state: &State) -> Vec<String> {
     let hosts: BTreeSet<&String> = state.derived.resources.hosts.iter().map(|(host, ..)| host).collect();
-    let lacks_one = |host: &&String| {
-        state.certificate_of(host).is_none_or(|(_, certificate)| certificate.issued.is_none())
-    };
+    let lacks_one = |host: &&String| state.serving_certificate(host).is_none();
     let wildcard = format!("*.{}", state.app_settings().domain);
     std::iter::once(wildcard).chain(hosts.into_iter().filter(lacks_one).cloned()).collect()
 }
@@ -384,10 +382,23 @@ impl Builder<'_> {
             key: issued.key.clone(),
         };
 
-        for (_, certificate) in self.state.each::<Certificate>() {
-            if let Some(issued) = &certificate.issued {
-                self.routing.certificates.push(for_host(certificate.host.clone(), issued));
+        // Name each host, and never an upload's wildcard, which may also cover other projects' names.
+        let hosts: BTreeSet<&String> =
+            self.state.derived.resources.hosts.iter().map(|(host, ..)| host).collect();
+        let mut served: BTreeMap<ResourceId, HostCertificate> = BTreeMap::new();
+        for host in hosts {
+            if let Some((resource, Certificate { issued: Some(issued), .. })) =
+                self.state.serving_certificate(host)
+            {
+                served
+                    .entry(resource.id)
+                    .and_modify(|certificate| certificate.hosts.push(host.clone()))
+                    .or_insert_with(|| for_host(host.clone(), issued));
             }
+        }
+        self.routing.certificates.extend(served.into_values());
+
+        for (_, certificate) in self.state.each::<Certificate>() {
             self.routing.challenges.extend(certificate.challenge.clone());
         }
 

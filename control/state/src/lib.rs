@@ -37,6 +37,7 @@ mod areas;
 pub mod audit;
 pub mod backup_targets;
 pub mod backups_due;
+mod certificates;
 pub mod database_reserve;
 mod database_restarts;
 mod databases;

@@ -143,6 +143,9 @@ fn warn_of_certificates(state: &State, names: Naming<'_>, out: &mut Warnings) {
             None => expiry_message(state.time, certificate.issued.as_ref(), is_renewed, &host),
         };
         let Some(message) = message else { continue };
+        if state.is_superseded(resource, certificate) {
+            continue;
+        }
 
         let remedy = if resource.project.is_none() {
             texts::see_or_replace().colon(&"scpctl certificate console")
@@ -155,7 +158,7 @@ fn warn_of_certificates(state: &State, names: Naming<'_>, out: &mut Warnings) {
         let added =
             out.add("route_certificate", message, remedy).about(resource.id).of_project(resource.project);
         let has_expired = certificate.issued.as_ref().is_some_and(|issued| issued.not_after <= state.time);
-        let has_route = state.takers_of(&certificate.host).any(|(path, _)| path.is_some());
+        let has_route = !state.hosts_served_by(resource).is_empty();
         if has_expired && (has_route || resource.project.is_none()) {
             added.critical();
         }

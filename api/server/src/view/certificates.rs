@@ -57,6 +57,7 @@ pub(super) fn wildcard_order(settings: &AppSettings) -> Option<v1::Certificate> 
         issued: settings.wildcard.as_ref().map(issued),
         interim: settings.wildcard.is_some() && order.pending_since.is_some(),
         failure: order.failure.as_ref().map(|(_, why)| why.clone()),
+        serves: Vec::new(),
     })
 }
 

@@ -32,7 +32,7 @@ pub enum Command {
     /// Upload the certificate of a host name, or, without files, have it issued and renewed by ACME
     #[command(visible_aliases = ["add", "create"])]
     Set {
-        /// The host name
+        /// The host name, or with files a wildcard such as '*.town.example'; an upload serves every name of the project that it covers
         name: String,
         #[command(flatten)]
         files: Files,
@@ -137,6 +137,7 @@ impl Shown for Certificate {
         let [source, state, expires] = self.columns();
         vec![
             ("host", self.host.clone()),
+            ("serves", self.serves.join(", ")),
             ("source", source),
             ("state", state),
             ("issuer", self.issued.as_ref().map(|issued| issued.issuer.clone()).unwrap_or_default()),
@@ -290,6 +291,9 @@ pub async fn delete_if_unused(name: &str, project: Option<&Reference>, app: &App
     let Some(certificate) = certificates.into_iter().find(|certificate| certificate.spec.host == name) else {
         return Ok(());
     };
+    if !certificate.spec.serves.is_empty() {
+        return Ok(());
+    }
 
     let of_apps = list_in_project::<v1::App>(project, app).await?.into_iter().flat_map(|app| app.spec.routes);
     let of_balancers = list_in_project::<LoadBalancer>(project, app)

@@ -106,6 +106,29 @@ pub struct Certificate {
     pub challenge: Option<(String, String)>,
     /// When the last ACME order failed, and why.
     pub failure: Option<(Timestamp, String)>,
+    /// `None` for ACME, and for an upload of release 0.4. Those serve only `host`.
+    #[serde(default, with = "Since::<5>")]
+    pub upload: Option<CertificateUpload>,
+}
+
+/// What an uploaded certificate is valid for. A project's host name gets the latest upload that covers it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertificateUpload {
+    /// Host names, and wildcards such as `*.example.org`.
+    pub names: BTreeSet<String>,
+    pub at: Timestamp,
+}
+
+impl CertificateUpload {
+    pub fn covers(&self, host: &str) -> bool {
+        self.names.iter().any(|name| name_covers(name, host))
+    }
+}
+
+/// Whether a name in a certificate is valid for a host. A wildcard stands for exactly one label.
+pub fn name_covers(name: &str, host: &str) -> bool {
+    let parent = host.split_once('.').map(|(_, parent)| parent);
+    name == host || name.strip_prefix("*.").is_some_and(|domain| Some(domain) == parent)
 }
 
 impl Certificate {
@@ -260,6 +283,15 @@ pub const BALANCER_PORTS: RangeInclusive<u16> = 20_000..=29_999;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_wildcard_covers_one_label() {
+        assert!(name_covers("*.town.example", "www.town.example"));
+        assert!(name_covers("town.example", "town.example"));
+        for host in ["town.example", "a.www.town.example", "www.downtown.example"] {
+            assert!(!name_covers("*.town.example", host), "{host}");
+        }
+    }
 
     #[test]
     fn a_route_is_read_as_people_write_it() {

@@ -340,6 +340,7 @@ mod tests {
                 is_interim: false,
                 challenge: None,
                 failure: failed_at.map(|at| (minute(at), "no DNS record".into())),
+                upload: None,
             };
             assert_eq!(next_order(&certificate, minute(0)), minute(next), "{failed_at:?}");
         }

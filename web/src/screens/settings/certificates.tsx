@@ -130,7 +130,7 @@ export function CertificateSettings({ now }: SettingsProps) {
         actions={[setWildcard(now), setForConsole(now), setForHost(now)]}
         from={{ data: data && rowsOf(now, data), error }}
         columns={[
-          [t("Host name"), (it) => <code>{it.host}</code>],
+          [t("Host name"), (it) => <code>{[...new Set([it.host, ...(it.serves ?? [])])].join(", ")}</code>],
           [t("Used by"), (it) => it.user],
           [t("Issuer"), issuer],
           [t("Expires"), (it) => <Ago time={it.issued?.expires_at} />],

@@ -160,6 +160,16 @@ pub struct Certificate {
     pub interim: bool,
     /// Why the last ACME order failed.
     pub failure: Option<String>,
+    /// The host names of the project's routes that get this certificate. Each gets the latest upload that covers it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub serves: Vec<String>,
+}
+
+impl Certificate {
+    /// Whether it is this host name's own certificate, or serves it.
+    pub fn is_for(&self, host: &str) -> bool {
+        self.host == host || self.serves.iter().any(|served| served == host)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -197,7 +207,7 @@ impl std::fmt::Debug for CertificateFiles {
 pub struct CertificateCreate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// The host name.
+    /// The host name. With `files` also a wildcard, which stands for one of the project's host names that it covers.
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,

@@ -10,10 +10,10 @@ use scp_api_core::{
 };
 use scp_backend::requests::QUICK;
 use scp_model::{
-    Command, Kind, Name, ResourceId, ResourceKey, Subject, Text,
+    Command, Kind, Level, Name, ProjectId, ResourceId, ResourceKey, Subject, Text,
     command::{ChangeResource, CreateResource},
     resource::{Resource, Spec},
-    site::{Certificate, Issued, check_host},
+    site::{Certificate, CertificateUpload, Issued, check_host, name_covers},
 };
 use scp_operations::admission::{may_take_hosts, resource::Lookup};
 use scp_state::State;
@@ -35,7 +35,7 @@ impl Served for Certificate {
     type Create = v1::CertificateCreate;
     type Change = v1::NothingToChange;
 
-    fn view(&self, state: &State, _: &Resource) -> Self::View {
+    fn view(&self, state: &State, resource: &Resource) -> Self::View {
         v1::Certificate {
             host: self.host.clone(),
             acme: self.is_acme,
@@ -48,6 +48,7 @@ impl Served for Certificate {
             }),
             interim: self.is_interim,
             failure: self.failure.as_ref().map(|(_, why)| why.clone()),
+            serves: state.hosts_served_by(resource).into_iter().map(str::to_owned).collect(),
         }
     }
 
@@ -57,26 +58,25 @@ impl Served for Certificate {
 }
 
 /// Parses uploaded certificate files. Fails unless the key belongs to the chain, and the chain is valid for
-/// the host now.
+/// the host now. Also returns all names that it is valid for.
 pub(super) async fn inspected(
     call: &Call,
     files: &v1::CertificateFiles,
     host: &str,
-) -> Result<Issued, Problem> {
+) -> Result<(Issued, Vec<String>), Problem> {
     let mut unreadable = Invalid::default();
     let request = unreadable.take("chain", formats::as_pem(files.clone()).await);
     let request = unreadable.finish().map(|()| valid(request))?;
     let parsed = call.cluster().call(call.cluster().node(), request, QUICK).await?;
 
-    let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
     let checked = parsed.and_then(|(issued, hosts)| {
-        if !hosts.iter().any(|covered| covered == host || Some(covered) == wildcard.as_ref()) {
+        if !hosts.iter().any(|name| name_covers(name, host)) {
             return Err(texts::certificate_for_not_for(&hosts.join(", "), &host));
         }
         if issued.not_after <= call.cluster().now() {
             return Err(texts::certificate_expired_at_time(&v1::Time::from(issued.not_after)));
         }
-        Ok(issued)
+        Ok((issued, hosts))
     });
 
     let mut invalid = Invalid::default();
@@ -95,22 +95,49 @@ pub(super) async fn replacement(
     files: Option<&v1::CertificateFiles>,
     before: Option<&Certificate>,
 ) -> Result<Certificate, Problem> {
-    let issued = match files {
-        Some(files) => Some(inspected(call, files, host).await?),
-        None => before.and_then(|before| before.issued.clone()),
+    let (issued, upload) = match files {
+        Some(files) => {
+            let (issued, names) = inspected(call, files, host).await?;
+            let upload = CertificateUpload { names: names.into_iter().collect(), at: call.cluster().now() };
+            (Some(issued), (call.state.level >= Level::FIFTH).then_some(upload))
+        }
+        None => (before.and_then(|before| before.issued.clone()), None),
     };
     let is_acme = files.is_none();
 
     // Keep a certificate that is not due for renewal, because CAs limit the number of duplicates.
     let is_due = issued.as_ref().is_some_and(|issued| issued.renewal_at() <= call.cluster().now());
     let is_interim = is_acme && before.is_some_and(|before| !before.is_acme || before.is_interim || is_due);
-    Ok(Certificate { host: host.to_owned(), is_acme, issued, is_interim, challenge: None, failure: None })
+    Ok(Certificate {
+        host: host.to_owned(),
+        is_acme,
+        issued,
+        is_interim,
+        challenge: None,
+        failure: None,
+        upload,
+    })
+}
+
+/// The host name under which a project's wildcard certificate is stored: that of its earlier upload, or else one that
+/// has no certificate to lose.
+fn host_for_wildcard(state: &State, project: ProjectId, wildcard: &str) -> Option<String> {
+    let is_own = |host: &str| state.takers_of(host).any(|(_, taker)| taker.project == Some(project));
+    let rank = |host: &str| {
+        let own = state.certificate_of(host).map(|(_, certificate)| certificate);
+        let upload = own.and_then(|certificate| certificate.upload.as_ref());
+        (!upload.is_some_and(|upload| upload.names.contains(wildcard)), own.is_some())
+    };
+
+    let hosts = state.derived.resources.hosts.iter().map(|(host, ..)| host.as_str());
+    let covered = hosts.filter(|host| name_covers(wildcard, host) && is_own(host));
+    covered.min_by_key(|host| rank(host)).map(str::to_owned)
 }
 
 /// Creates the host's certificate, or replaces it.
 pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::CertificateCreate>>) -> Answer {
     let Labelled { labels, rest: body, .. } = body;
-    let host = body.name.trim_end_matches('.').to_ascii_lowercase();
+    let mut host = body.name.trim_end_matches('.').to_ascii_lowercase();
     let mut invalid = Invalid::default();
     let project = call.project_for(Action::ResourceManage, body.project.as_deref()).map_err(Unusable::from);
     let project = invalid.take("project", project).map(|project| project.id);
@@ -119,7 +146,16 @@ pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::Certificat
     }
 
     let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
-    invalid.take("name", check_host(&host));
+    if let Some(project) = project
+        && host.starts_with("*.")
+        && body.files.is_some()
+    {
+        let covered = host_for_wildcard(&call.state, project, &host);
+        let covered = invalid.take("name", covered.ok_or_else(texts::wildcard_covers_no_route));
+        host = covered.unwrap_or(host);
+    } else {
+        invalid.take("name", check_host(&host));
+    }
 
     let has_source = body.files.is_some() || call.state.app_settings().acme.is_some();
     invalid.check(has_source, "files", needs_files());

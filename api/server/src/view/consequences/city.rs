@@ -91,12 +91,17 @@ fn report_certificates(out: &mut Report<'_>) {
         }
     }
 
-    for row in specs::<Certificate>(before, after).into_iter().filter(|row| row.new.is_none()) {
-        if let Some(old) = row.old.filter(|old| old.issued.is_some())
-            && after.certificate_of(&old.host).is_none()
-        {
+    for row in specs::<Certificate>(before, after) {
+        let Some(old) = row.old.filter(|old| old.issued.is_some()) else { continue };
+        let Some((resource, _)) = before.certificate_of(&old.host) else { continue };
+
+        let mut hosts = before.hosts_served_by(resource);
+        if after.certificate_of(&old.host).is_none() {
+            hosts.insert(&old.host);
+        }
+        for host in hosts.into_iter().filter(|host| after.serving_certificate(host).is_none()) {
             let certificate = out.resource(Kind::Certificate, row.id);
-            out.add(Effect::Interrupts, &certificate, texts::would_use_own_ca(&old.host));
+            out.add(Effect::Interrupts, &certificate, texts::would_use_own_ca(&host));
         }
     }
 }

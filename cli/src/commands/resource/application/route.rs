@@ -84,10 +84,9 @@ struct Route<'a> {
 async fn list(found: &Application, app: &App) -> Result<()> {
     let all = certificate::of_project(found.project.as_ref(), app).await?;
     let routes = found.spec.routes.iter().map(|route| {
-        let certificate = all
-            .iter()
-            .map(|certificate| &certificate.spec)
-            .find(|spec| spec.host == certificate::host(route));
+        let host = certificate::host(route);
+        let candidates = all.iter().map(|certificate| &certificate.spec).filter(|spec| spec.is_for(&host));
+        let certificate = candidates.max_by_key(|spec| spec.serves.contains(&host));
         Route { route, certificate }
     });
 

@@ -335,7 +335,7 @@ pub fn load_balancer(world: &mut World, line: &Line<'_>) -> LoadBalancer {
     }
 }
 
-/// Parses `host=HOST`, with `acme=yes` or `chain=TEXT`.
+/// Parses `host=HOST`, with `acme=yes` or `chain=TEXT covers=NAME`.
 pub fn certificate(line: &Line<'_>) -> Certificate {
     let issued = line.setting("chain").map(|chain| Issued {
         chain: text(chain),
@@ -347,7 +347,10 @@ pub fn certificate(line: &Line<'_>) -> Certificate {
 
     let host = line.setting("host").expect("host=…").into();
     let is_acme = line.setting("acme").is_some();
-    Certificate { host, is_acme, issued, is_interim: false, challenge: None, failure: None }
+    let upload = line
+        .setting("covers")
+        .map(|name| scp_model::site::CertificateUpload { names: [name.to_owned()].into(), at: Timestamp(1) });
+    Certificate { host, is_acme, issued, is_interim: false, challenge: None, failure: None, upload }
 }
 
 /// Parses `domain=DOMAIN https=PORT root=ARCHIVE relay=URL`.

@@ -87,7 +87,8 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
     match &body.wildcard {
         Some(files) if files.chain.is_empty() && files.encoded.is_empty() => settings.wildcard = None,
         Some(files) => {
-            settings.wildcard = Some(inspected(&call, files, &format!("*.{}", settings.domain)).await?)
+            let (issued, _) = inspected(&call, files, &format!("*.{}", settings.domain)).await?;
+            settings.wildcard = Some(issued);
         }
         None => {}
     }

@@ -76,8 +76,10 @@ pub fn is_same(a: &State, b: &State) -> bool {
 pub fn certified_names(state: &State) -> Vec<String> {
     let hosts: BTreeSet<&String> = state.derived.resources.hosts.iter().map(|(host, ..)| host).collect();
     let lacks_one = |host: &&String| state.serving_certificate(host).is_none();
-    let wildcard = format!("*.{}", state.app_settings().domain);
-    std::iter::once(wildcard).chain(hosts.into_iter().filter(lacks_one).cloned()).collect()
+    let settings = state.app_settings();
+    let former = settings.former_domains.iter().map(|former| &former.domain);
+    let wildcards = std::iter::once(&settings.domain).chain(former).map(|domain| format!("*.{domain}"));
+    wildcards.chain(hosts.into_iter().filter(lacks_one).cloned()).collect()
 }
 
 /// The TCP ports on which the router listens.
@@ -123,6 +125,7 @@ impl Builder<'_> {
         if !site.access.groups.is_empty() {
             self.routing.login_host = Some(format!("{LOGIN_LABEL}.{}", settings.domain));
         }
+        self.routing.redirects.extend(self.state.redirects_of(site));
         self.routing.routes.extend(self.state.routes_of(site).into_iter().map(|route| HttpRoute {
             host: route.host,
             path: route.path,
@@ -405,6 +408,11 @@ impl Builder<'_> {
         let settings = self.state.app_settings();
         if let Some(wildcard) = &settings.wildcard {
             self.routing.certificates.push(for_host(format!("*.{}", settings.domain), wildcard));
+        }
+        for former in &settings.former_domains {
+            let wildcard =
+                former.wildcard.as_ref().map(|issued| for_host(format!("*.{}", former.domain), issued));
+            self.routing.certificates.extend(wildcard);
         }
     }
 }

@@ -115,6 +115,34 @@ impl State {
         routes
     }
 
+    /// The labels below the city's domain that the router serves.
+    pub fn served_subdomains(&self) -> BTreeSet<String> {
+        let sites =
+            self.derived.resources.subdomains.values().filter_map(|key| self.resources.get(key)?.spec.site());
+        sites.filter(|site| !site.omits_default_route).filter_map(|site| site.subdomain.clone()).collect()
+    }
+
+    /// A site's host names below the city's former domains, each with the present one to which it redirects.
+    pub fn redirects_of(&self, site: &Site) -> BTreeMap<String, String> {
+        let settings = self.app_settings();
+        let Some(label) = &site.subdomain else { return BTreeMap::new() };
+        if site.omits_default_route {
+            return BTreeMap::new();
+        }
+
+        let domains = settings.former_domains.iter().filter(|former| former.subdomains.contains(label));
+        domains
+            .map(|former| (format!("{label}.{}", former.domain), format!("{label}.{}", settings.domain)))
+            .collect()
+    }
+
+    /// The application or load balancer to which a former host name redirects.
+    pub(crate) fn redirect_target(&self, host: &str) -> Option<&Resource> {
+        let (label, _) = host.split_once('.')?;
+        let resource = self.resources.get(self.derived.resources.subdomains.get(label)?)?;
+        self.redirects_of(resource.spec.site()?).contains_key(host).then_some(&**resource)
+    }
+
     /// The `Host` header of a health check.
     pub fn health_check_host(&self, site: &Site) -> String {
         self.routes_of(site)

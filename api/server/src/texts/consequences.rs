@@ -67,6 +67,8 @@ scp_model::catalogue! {
     would_end_renewals() = "certificates from ACME are no longer renewed";
     would_use_own_ca(host) = "the certificate for {host} is no longer used. Where the city's own CA takes over, browsers show a warning";
     would_move_domain(host) = "the addresses of applications change to {host}, which needs a DNS record";
+    would_need_new_urls() = "an application learns its new URL when it restarts. One that stores its URL needs that setting changed, or it redirects back to the former one";
+    would_redirect(former, present) = "{former} redirects to {present}";
     would_need_wildcard(host) = "the domain needs a new wildcard certificate for {host}. Until then, the city's own CA signs its names";
     would_end_queries(object) = "neither city can query the other under {object}";
     would_erase(object) = "all workloads, data and backups of {object}, its trash and its key are destroyed";

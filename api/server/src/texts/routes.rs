@@ -173,6 +173,7 @@ scp_model::catalogue! {
     needed_for_other_settings_acme() = "is needed for the other settings of ACME";
     not_assigned(name) = "{name} is not assigned";
     needed_for_wildcard_certificate_by() = "is needed for a wildcard certificate by ACME";
+    not_a_former_domain() = "is not one of the city's former domains";
     wildcard_covers_no_route() = "covers none of the project's host names. Add the route first";
     ca_hmac_key_in_base64() = "is the CA's HMAC key, in Base64";
     needed_with_key_identifier() = "is needed with a key identifier";

@@ -315,6 +315,7 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
     v1::AppSettings {
         checks_logins: state.level >= scp_model::Level::FIFTH,
         domain: settings.domain.clone(),
+        former_domains: settings.former_domains.iter().map(|former| former.domain.clone()).collect(),
         wildcard: super::certificates::wildcard(settings, now),
         http_port: settings.http_port,
         https_port: settings.https_port,

@@ -88,11 +88,53 @@ pub struct AppSettings {
     /// The proxies in front of the router whose `X-Forwarded-For` and `X-Forwarded-Proto` it accepts.
     #[serde(default, with = "Since::<4>")]
     pub trusted_proxies: BTreeSet<IpRange>,
+    /// The earlier values of `domain` whose host names redirect, the oldest first.
+    #[serde(default, with = "Since::<5>")]
+    pub former_domains: Vec<FormerDomain>,
+}
+
+/// The most domains that redirect. Each can hold a certificate, and the settings have a size limit.
+pub const FORMER_DOMAINS_MAX: usize = 4;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerDomain {
+    pub domain: String,
+    /// The labels that were served below it. A later site never had a URL there.
+    pub subdomains: BTreeSet<String>,
+    /// Its last certificate, because a browser checks that before it follows a redirect.
+    pub wildcard: Option<Issued>,
 }
 
 impl AppSettings {
     pub const ID: ResourceId = ResourceId::from_u128(1);
     pub const NAME: &str = "applications";
+
+    /// The certificates of the present domain and of the former ones.
+    pub fn wildcards(&self) -> impl Iterator<Item = &Issued> {
+        self.wildcard.iter().chain(self.former_domains.iter().flat_map(|former| &former.wildcard))
+    }
+
+    pub fn wildcards_mut(&mut self) -> impl Iterator<Item = &mut Issued> {
+        self.wildcard.iter_mut().chain(self.former_domains.iter_mut().flat_map(|former| &mut former.wildcard))
+    }
+
+    /// Changes the domain. `redirected` are the labels whose former host names are to redirect.
+    pub fn change_domain(&mut self, domain: String, redirected: BTreeSet<String>) {
+        let returning = self.former_domains.iter().position(|former| former.domain == domain);
+        let wildcard = returning.and_then(|position| self.former_domains.remove(position).wildcard);
+        let left = FormerDomain {
+            domain: std::mem::replace(&mut self.domain, domain),
+            subdomains: redirected,
+            wildcard: std::mem::replace(&mut self.wildcard, wildcard),
+        };
+
+        if !left.subdomains.is_empty() {
+            self.former_domains.push(left);
+        }
+        if self.former_domains.len() > FORMER_DOMAINS_MAX {
+            self.former_domains.remove(0);
+        }
+    }
 
     /// The login of the outbound proxy, and the mail relay's client secret.
     pub fn outbound_secrets(&self) -> impl Iterator<Item = &String> {
@@ -130,6 +172,7 @@ impl Default for AppSettings {
             registries: Registries::default(),
             roots: BTreeMap::new(),
             outbound_proxy: None,
+            former_domains: Vec::new(),
         }
     }
 }

@@ -208,7 +208,7 @@ impl HasSecrets for Spec {
             }
             Self::AppSettings(settings) => {
                 let account = settings.acme.iter().flat_map(|acme| acme.keys());
-                let wildcard = settings.wildcard.iter().map(|issued| &issued.key);
+                let wildcard = settings.wildcards().map(|issued| &issued.key);
                 wildcard.chain(account).chain(settings.outbound_secrets()).map(String::as_bytes).collect()
             }
             Self::ExternalNetwork(_)
@@ -239,7 +239,7 @@ impl HasSecrets for Spec {
                 certificate.issued.iter_mut().for_each(|issued| issued.key.replace_secrets(replace))
             }
             Self::AppSettings(settings) => {
-                settings.wildcard.iter_mut().for_each(|issued| issued.key.replace_secrets(replace));
+                settings.wildcards_mut().for_each(|issued| issued.key.replace_secrets(replace));
                 settings.outbound_secrets_mut().for_each(|secret| secret.replace_secrets(replace));
                 let account = settings.acme.iter_mut().flat_map(|acme| acme.keys_mut());
                 account.for_each(|key| key.replace_secrets(replace));

@@ -42,6 +42,9 @@ pub struct Routing {
     /// The [accounts](crate::site::staff::Person::account) of disabled users, whose staff sessions are refused.
     #[serde(default)]
     pub disabled_accounts: BTreeSet<String>,
+    /// Former host names, each with the host name to which it redirects. A route for the same name wins.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub redirects: BTreeMap<String, String>,
 }
 
 /// A staff-only site. Its routes name no pool, so that they fail closed: a router of release 0.3 ignores this

@@ -279,9 +279,7 @@ impl Digester {
 
     fn settings(self, settings: &mut AppSettings) {
         settings.outbound_secrets_mut().for_each(|secret| self.text(secret));
-        if let Some(issued) = &mut settings.wildcard {
-            self.text(&mut issued.key);
-        }
+        settings.wildcards_mut().for_each(|issued| self.text(&mut issued.key));
         if let Some(relay) = &mut settings.mail {
             self.url(&mut relay.url);
         }

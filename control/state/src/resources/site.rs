@@ -145,7 +145,8 @@ fn host_is_free(state: &State, project: Option<ProjectId>, host: &str) -> Result
         return Err(invalid("host", texts::reserved_for_city_own_names(&host)));
     }
 
-    match state.takers_of(host).map(|(_, other)| other.project).find(|owner| *owner != project) {
+    let takers = state.takers_of(host).map(|(_, other)| other).chain(state.redirect_target(host));
+    match takers.map(|other| other.project).find(|owner| *owner != project) {
         Some(Some(_)) => Err(invalid("host", texts::belongs_to_another_project(&host))),
         Some(None) => Err(invalid("host", texts::name_city_console(&host))),
         None => Ok(()),

@@ -44,6 +44,8 @@ pub(super) struct Table {
     peers: Vec<Arc<Peer>>,
     pub certificates: Certificates,
     pub challenges: BTreeMap<String, String>,
+    /// Former host names, each with its successor.
+    pub redirects: BTreeMap<String, String>,
     /// The rules of staff-only sites, by owner.
     pub restricted: BTreeMap<ResourceId, Arc<AccessRule>>,
     pub login_host: Option<String>,
@@ -70,6 +72,7 @@ impl Table {
         table.certificates =
             Certificates::build(&routing.certificates, &old.certificates, &mut table.problems);
         table.challenges = routing.challenges;
+        table.redirects = routing.redirects;
 
         for (name, pool) in routing.pools {
             table.add_pool(name, pool, old, settings);

@@ -72,6 +72,19 @@ async fn http_is_redirected_except_for_challenges() {
 }
 
 #[tokio::test]
+async fn a_former_host_name_redirects_unless_it_has_a_route() {
+    let rig = Rig::new();
+    let mut routing = routing([]);
+    routing.redirects.insert("old.example".into(), HOST.into());
+    routing.redirects.insert(HOST.into(), "other.example".into());
+    rig.apply(&routing).await;
+
+    let reply = get_with("/a?b", "host", "old.example").await;
+    assert_eq!((reply.status, reply.header("location")), (307, &*format!("https://{HOST}:8443/a?b")));
+    assert_eq!(get("/").await.status, 503);
+}
+
+#[tokio::test]
 async fn forwarding_headers_are_the_routers_and_hop_by_hop_headers_end_here() {
     let rig = Rig::new();
     let _origin = Origin::start("a");

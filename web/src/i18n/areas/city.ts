@@ -291,6 +291,8 @@ export const texts = {
     "Una dirección de una red externa, o auto. Vacío: las direcciones de los servidores.",
     "Διεύθυνση εξωτερικού δικτύου ή auto. Κενό: οι διευθύνσεις των διακομιστών.",
   ],
+  "Former domains": ["Domínios anteriores", "Dominios anteriores", "Προηγούμενοι τομείς"],
+  "Stop redirecting {name}": ["Deixar de redirecionar {name}", "Dejar de redirigir {name}", "Τέλος ανακατεύθυνσης: {name}"],
   "Set the reverse proxies": [
     "Definir os proxies inversos",
     "Definir los proxies inversos",

@@ -2,7 +2,7 @@
 
 import type { Api } from "../../api/types";
 import { editing, setting } from "../../forms/edit";
-import { advanced, numberField } from "../../forms/model";
+import { action, advanced, numberField } from "../../forms/model";
 import { listField, textField } from "../../forms/settings";
 import { t } from "../../i18n";
 import { ListPanel, Panel } from "../../ui/Panel";
@@ -31,6 +31,14 @@ const setDomain = () =>
     requests: settingsCall,
   });
 
+const forgetDomain = (domain: string) =>
+  action(t("Stop redirecting {name}", { name: domain }), () => ({
+    title: t("Stop redirecting {name}", { name: domain }),
+    manual: "operating/app-settings/domain-and-dns",
+    command: () => [APP_SETTINGS, `--forget-domain=${domain}`],
+    requests: () => settingsCall({ forget_domain: domain }),
+  }));
+
 const setProxies = () =>
   editing<Api["AppSettings"], Api["AppSettingsChange"]>(t("Set the reverse proxies"), {
     title: t("Set the reverse proxies"),
@@ -52,10 +60,11 @@ const setProxies = () =>
 
 export const DomainSettings = ({ now }: SettingsProps) => (
   <>
-    <Panel title={t("Domain")} actions={[setDomain(), setProxies()]}>
+    <Panel title={t("Domain")} actions={[setDomain(), setProxies(), ...(now.former_domains ?? []).map(forgetDomain)]}>
       <Facts
         of={[
           [t("Domain"), <code>{now.domain}</code>],
+          [t("Former domains"), now.former_domains?.join(", ") || t("None")],
           [t("Floating IP"), now.address ?? t("None")],
           [t("Ports"), `HTTP ${now.http_port} · HTTPS ${now.https_port}`],
           [t("Reverse proxies"), now.trusted_proxies?.join(", ") || t("None")],

@@ -223,6 +223,9 @@ pub struct AppSettings {
     pub checks_logins: bool,
     /// Parent domain of every application's host name.
     pub domain: String,
+    /// Earlier domains, whose host names redirect to the present ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_domains: Vec<String>,
     /// The certificate for the names below `domain`; if absent, the city's CA issues one.
     pub wildcard: Option<IssuedCertificate>,
     pub http_port: u16,
@@ -299,7 +302,11 @@ pub struct AppRuntime {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AppSettingsChange {
+    /// The host names below the present domain then redirect.
     pub domain: Option<String>,
+    /// A former domain whose host names are to stop redirecting.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forget_domain: Option<String>,
     /// Certificate for `*.DOMAIN`; an empty chain removes it.
     pub wildcard: Option<CertificateFiles>,
     pub http_port: Option<u16>,

@@ -56,7 +56,8 @@ pub(super) fn report(out: &mut Report<'_>) {
 
     let mut sites: BTreeSet<ResourceKey> =
         rows(&before.resources, &after.resources).map(|row| *row.key).collect();
-    if before.app_settings().domain != after.app_settings().domain {
+    let (old, new) = (before.app_settings(), after.app_settings());
+    if old.domain != new.domain || old.former_domains != new.former_domains {
         let all = before.resources_of(Kind::App).chain(before.resources_of(Kind::LoadBalancer));
         sites.extend(all.map(|resource| resource.key()));
     }
@@ -161,8 +162,22 @@ fn report_site(out: &mut Report<'_>, key: ResourceKey) {
     let site = out.object(Subject::Resource(key));
 
     let remaining = new.map(|new| after.routes_of(new)).unwrap_or_default();
+    let redirects = new.map(|new| after.redirects_of(new)).unwrap_or_default();
     for route in before.routes_of(old).iter().filter(|route| !remaining.contains(route)) {
-        out.add(Effect::Interrupts, &site, texts::would_lose_address(&site, route));
+        match redirects.get(&route.host) {
+            Some(successor) => {
+                let former = before.app_settings().url(&route.host, &route.path);
+                let present = after.app_settings().url(successor, &route.path);
+                out.add(Effect::Alters, &site, texts::would_redirect(&former, &present));
+            }
+            None => out.add(Effect::Interrupts, &site, texts::would_lose_address(&site, route)),
+        }
+    }
+
+    for host in before.redirects_of(old).into_keys() {
+        if !redirects.contains_key(&host) && remaining.iter().all(|route| route.host != host) {
+            out.add(Effect::Interrupts, &site, texts::would_lose_address(&site, &host));
+        }
     }
 
     if let Some(new) = new {

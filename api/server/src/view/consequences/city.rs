@@ -80,7 +80,10 @@ fn report_certificates(out: &mut Report<'_>) {
     if old.acme.is_some() && new.acme.is_none() {
         out.add_general(Effect::Interrupts, texts::would_end_renewals());
     }
-    if old.wildcard.is_some() && new.wildcard.is_none() {
+    let is_former = new.former_domains.iter().any(|former| former.domain == old.domain);
+    if is_former {
+        out.add_general(Effect::Changes, texts::would_need_new_urls());
+    } else if old.wildcard.is_some() && new.wildcard.is_none() {
         out.add_general(Effect::Interrupts, texts::would_use_own_ca(&format!("*.{}", old.domain)));
     }
     if old.domain != new.domain {

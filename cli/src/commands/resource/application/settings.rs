@@ -2,10 +2,13 @@
 
 use std::path::Path;
 
-use scp_client::v1::{AppSettings, AppSettingsChange, CertificateFiles};
+use scp_client::{
+    client::Client,
+    v1::{AppSettings, AppSettingsChange, CertificateFiles},
+};
 
 use super::super::certificate::{self, Files, PEM_BYTES_MAX};
-use crate::{app::App, error::Result, files, output::fields, quantity};
+use crate::{app::App, error::Result, files, output::fields, quantity, question::Consent, terminal};
 
 #[derive(Debug, clap::Args)]
 pub struct Command {
@@ -27,6 +30,9 @@ struct Args {
     /// Each application has a host name below it; --certificate and --key are for *.DOMAIN
     #[arg(long)]
     domain: Option<String>,
+    /// Stop redirecting the host names below a former domain
+    #[arg(long, value_name = "DOMAIN")]
+    forget_domain: Option<String>,
     #[command(flatten)]
     wildcard: Files,
     /// Remove that certificate, so that the city's CA signs again
@@ -98,6 +104,8 @@ struct Args {
     /// Where builds get dependencies from: pypi=URL, npm=URL, composer=URL or debian=URL
     #[arg(long, value_name = "MANAGER=URL", value_parser = quantity::assignment)]
     registry: Vec<(String, String)>,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
@@ -115,6 +123,7 @@ async fn set(args: &Args, app: &App) -> Result<()> {
     let read = |path: &str| files::text(Path::new(path), PEM_BYTES_MAX);
     let change = AppSettingsChange {
         domain: args.domain.clone(),
+        forget_domain: args.forget_domain.clone(),
         wildcard: args.wildcard.read()?.or(args.no_certificate.then(CertificateFiles::default)),
         http_port: args.http_port,
         https_port: args.https_port,
@@ -144,12 +153,33 @@ async fn set(args: &Args, app: &App) -> Result<()> {
         ..AppSettingsChange::default()
     };
 
-    let mut settings = changed(&change, app).await?;
+    let mut settings = if change.domain.is_some() || change.forget_domain.is_some() {
+        change_urls(&change, args.consent, app).await?
+    } else {
+        changed(&change, app).await?
+    };
     if args.acme_wildcard && app.global.wait {
         settings = certificate::wildcard_issued(app).await?;
     }
     certificate::warn(settings.wildcard.as_ref(), app);
     app.out.data(&settings, show)
+}
+
+/// Lists the URLs that change, also for a script, and makes the change.
+async fn change_urls(change: &AppSettingsChange, consent: Consent, app: &App) -> Result<AppSettings> {
+    let before = app.client().await?.app_settings().await?.domain;
+    let request = async |client: &Client| client.change_app_settings(change).await;
+    if consent.yes || !terminal::is_there() {
+        app.show_dry_run(&request).await?;
+    }
+    app.confirm_disruption("Change these URLs?", consent, &request).await?;
+
+    let settings = changed(change, app).await?;
+    if settings.former_domains.contains(&before) {
+        app.out
+            .note(&format!("warning: the URLs below {before} now redirect. Keep the DNS record *.{before}"));
+    }
+    Ok(settings)
 }
 
 fn mail_oauth(args: &Args) -> Result<Option<scp_client::v1::MailOauth>> {
@@ -188,6 +218,7 @@ fn show(settings: &AppSettings) -> String {
         .map(|runtime| runtime.name.as_str());
     fields([
         ("domain", settings.domain.clone()),
+        ("former domains", settings.former_domains.join(", ")),
         ("certificate", wildcard.unwrap_or_else(|| "by the city's CA".into())),
         ("router addresses", settings.router_addresses.join(", ") + &text(&holder)),
         ("http port", settings.http_port.to_string()),

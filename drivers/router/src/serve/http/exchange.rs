@@ -86,6 +86,13 @@ async fn route(
     let route =
         if is_allowed && !is_login { table.route(&host.name, head.uri.path()).cloned() } else { None };
     let https_port = table.https_port;
+    if route.is_none()
+        && !is_login
+        && let Some(successor) = table.redirects.get(&*host.name)
+    {
+        let port = if matches!(visitor.hop, Hop::Direct) { https_port } else { None };
+        return pages::moved(&head, successor, port);
+    }
     drop(table);
 
     let project = route.as_ref().and_then(|route| route.pool.as_ref()?.project);

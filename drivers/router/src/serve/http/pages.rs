@@ -123,6 +123,15 @@ pub(super) fn redirect(head: &Parts, host: &str, https_port: Option<u16>) -> Res
     response
 }
 
+/// Redirects a former host name. Browsers keep a permanent redirect, and would loop if the city returned to that name.
+pub(super) fn moved(head: &Parts, successor: &str, https_port: Option<u16>) -> Response<Content> {
+    let mut response = redirect(head, successor, https_port);
+    if response.status().is_redirection() {
+        *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
+    }
+    response
+}
+
 pub(super) fn see_other(url: String) -> Response<Content> {
     let Ok(location) = HeaderValue::from_bytes(url.as_bytes()) else {
         return error(Failure::NoDestination, "");

@@ -12,7 +12,7 @@ use scp_api_core::{
 };
 use scp_backend::requests::LimitAuthority;
 use scp_model::{
-    Command, ImageId, Kind, Name, ResourceKey, Subject, Text,
+    Command, ImageId, Kind, Level, Name, ResourceKey, Subject, Text,
     app::settings::{AddedRoot, AppSettings, MailRelay, Registries},
     command::{ChangeResource, CreateResource},
     login_url::LoginUrl,
@@ -49,7 +49,7 @@ pub(crate) async fn router_authority(call: Call, Params(query): Params<v1::Autho
     Ok(call.stamp(([(header::CONTENT_TYPE, "application/x-pem-file")], pem).into_response()))
 }
 
-/// Returns the domains to which the CA certificate for browsers is restricted: the applications' domain and
+/// Returns the domains to which the CA certificate for browsers is restricted: the applications' domains and
 /// those in `given`. Routes' host names are not included, because any project can choose them.
 fn town_domains(call: &Call, given: &str) -> Result<Vec<String>, Problem> {
     const DOMAINS_MAX: usize = 64;
@@ -58,8 +58,9 @@ fn town_domains(call: &Call, given: &str) -> Result<Vec<String>, Problem> {
         .split(',')
         .map(|domain| domain.trim().trim_matches('.').to_ascii_lowercase())
         .filter(|domain| !domain.is_empty());
-    let domains: Vec<String> =
-        std::iter::once(call.state.app_settings().domain.clone()).chain(given).collect();
+    let settings = call.state.app_settings();
+    let former = settings.former_domains.iter().map(|former| former.domain.clone());
+    let domains: Vec<String> = std::iter::once(settings.domain.clone()).chain(former).chain(given).collect();
     let mut invalid = Invalid::default();
     invalid.check(domains.len() <= DOMAINS_MAX, "domains", texts::at_most_forms(&DOMAINS_MAX));
 
@@ -78,11 +79,7 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
 
     let mut settings = call.state.app_settings().clone();
     let mut invalid = Invalid::default();
-    let domain = body.domain.as_deref().map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
-    if let Some(domain) = domain.filter(|domain| *domain != settings.domain) {
-        settings.domain = domain;
-        settings.wildcard = None;
-    }
+    set_domain(&call.state, &mut settings, &body, &mut invalid);
 
     match &body.wildcard {
         Some(files) if files.chain.is_empty() && files.encoded.is_empty() => settings.wildcard = None,
@@ -172,6 +169,27 @@ fn mask_given_secrets(settings: &mut AppSettings, body: &v1::AppSettingsChange) 
         if body.registries.contains_key(manager) {
             *registry = registry.as_deref().map(|url| LoginUrl::read(url).masked_login());
         }
+    }
+}
+
+fn set_domain(
+    state: &State,
+    settings: &mut AppSettings,
+    body: &v1::AppSettingsChange,
+    invalid: &mut Invalid,
+) {
+    let normal = |domain: &str| domain.trim_end_matches('.').to_ascii_lowercase();
+    if let Some(domain) = body.domain.as_deref().map(normal).filter(|domain| *domain != settings.domain) {
+        // Servers of release 0.4 cannot store or serve a redirect.
+        let redirected =
+            if state.level >= Level::FIFTH { state.served_subdomains() } else { Default::default() };
+        settings.change_domain(domain, redirected);
+    }
+
+    if let Some(domain) = body.forget_domain.as_deref().map(normal) {
+        let is_former = settings.former_domains.iter().any(|former| former.domain == domain);
+        invalid.check(is_former, "forget_domain", texts::not_a_former_domain());
+        settings.former_domains.retain(|former| former.domain != domain);
     }
 }
 

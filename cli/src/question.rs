@@ -69,6 +69,24 @@ impl App {
         terminal::confirm(question, consent.yes)
     }
 
+    /// Shows what the change would do, also to a script, and asks only at a terminal.
+    pub async fn announce<T>(
+        &self,
+        question: &str,
+        consent: Consent,
+        change: impl AsyncFn(&Client) -> client::Result<T>,
+    ) -> Result<()> {
+        let result = self.dry_run(change).await?;
+        if consent.is_given() {
+            // The request itself reports a refusal.
+            return self.show_consequences(DryRunResult { refusal: None, ..result });
+        }
+
+        let asks = result.consequences.iter().any(|consequence| is_disruptive(consequence.effect));
+        self.show_consequences(result)?;
+        terminal::confirm(question, !asks)
+    }
+
     /// Prints the consequences of a change. At a terminal, fails with the refusal that the change would get.
     pub async fn show_dry_run<T>(&self, change: impl AsyncFn(&Client) -> client::Result<T>) -> Result<()> {
         self.show_consequences(self.dry_run(change).await?)

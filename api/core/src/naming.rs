@@ -24,6 +24,16 @@ impl Asked {
             return Some(Self { scope, name, kind: "vm", of: Some(Subject::Vm(vm.id)) });
         }
 
+        if let Command::Rename(rename) = command {
+            let subject = rename.subject;
+            let scope = match subject {
+                Subject::Project(id) => NameScope::Projects(state.tenancy.projects.get(&id)?.department),
+                Subject::Resource(key) => NameScope::Resources(key.kind, state.project_of(subject)),
+                _ => return None,
+            };
+            return Some(Self { scope, name: rename.name.clone(), kind: subject.kind(), of: Some(subject) });
+        }
+
         if let Command::RestoreFromTrash(restore) = command {
             let entry = state.trashed(restore.subject)?;
             let scope = match restore.subject {

@@ -153,6 +153,22 @@ impl Call {
         }
     }
 
+    /// Finds the project that a request works in. Contexts and scripts keep its former name, so that counts while no other
+    /// project that the caller sees has or had it.
+    pub fn find_project_to_use(&self, text: &str) -> Result<&Project, Problem> {
+        self.find_project(text).or_else(|problem| {
+            let was_named = |project: &&Project| {
+                project.former_names.iter().any(|former| former.name.as_str() == text)
+                    && self.allowed(Action::ProjectRead, Scope::Project(project.id))
+            };
+            let renamed: Vec<&Project> = self.state.tenancy.projects.values().filter(was_named).collect();
+            match renamed[..] {
+                [project] if problem.code == Code::NotFound.text() => Ok(project),
+                _ => Err(problem),
+            }
+        })
+    }
+
     fn projects_named(&self, name: &str) -> Vec<&Project> {
         if self.allowed(Action::ProjectRead, Scope::City) {
             let departments = self.state.tenancy.departments.keys();
@@ -166,7 +182,7 @@ impl Call {
     /// The project in which a new object is created: the named one, or else the caller's only one.
     pub fn project_for(&self, action: Action, text: Option<&str>) -> Result<&Project, Problem> {
         if let Some(text) = text {
-            return self.find_project(text);
+            return self.find_project_to_use(text);
         }
 
         match self.projects(action)[..] {
@@ -183,7 +199,8 @@ impl Call {
 
     /// Finds an object in a project, among those on which the caller has the permission `see`.
     pub fn find<T: Scoped>(&self, see: Action, text: &str, project: Option<&str>) -> Result<&T, Problem> {
-        let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
+        let within =
+            project.map(|text| self.find_project_to_use(text)).transpose()?.map(|project| project.id);
         let sees = |project: ProjectId| self.allowed(see, Scope::Project(project));
         let visible = |object: &T| {
             !object.is_deleted()

@@ -26,7 +26,8 @@ impl Call {
         // Ignore the project for city-wide kinds, because clients send their context's project with every
         // name.
         let project = if kind.about().is_of_city { None } else { project };
-        let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
+        let within =
+            project.map(|text| self.find_project_to_use(text)).transpose()?.map(|project| project.id);
         let visible = |resource: &&Resource| {
             !resource.is_trashed()
                 && self.allowed(read, scope(resource.project))
@@ -63,7 +64,8 @@ impl Call {
 
     /// Finds an alert: that of the given project, or else the city's, or else, if no project is given, any project's.
     fn find_alert(&self, text: &str, project: Option<&str>) -> Result<&Resource, Problem> {
-        let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
+        let within =
+            project.map(|text| self.find_project_to_use(text)).transpose()?.map(|project| project.id);
         let find = |owner: Option<ProjectId>| {
             let found = self.state.find_resource(Kind::Alert, owner, text)?;
             self.allowed(actions(Kind::Alert, owner).read, scope(owner)).then_some(found)

@@ -64,7 +64,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
                 None
             }
             (Some(text), ByProject::Yes) => invalid
-                .take("project", call.find_project(text).map_err(Unusable::from))
+                .take("project", call.find_project_to_use(text).map_err(Unusable::from))
                 .map(|project| project.id),
             (None, _) => None,
         };

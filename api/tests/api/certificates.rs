@@ -76,7 +76,7 @@ async fn a_certificate_that_is_no_longer_renewed_gets_notice_of_its_expiry() {
 
 #[tokio::test]
 async fn the_latest_upload_serves_every_name_of_its_project_that_it_covers() {
-    let city = crate::city::city().await;
+    let city = FakeCity::new().await;
     let balancer = |name: &str| {
         let settings = json!({ "add_routes": [format!("{name}.town.example")] });
         json!({ "name": name, "protocol": "http", "settings": settings })

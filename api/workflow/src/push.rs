@@ -14,7 +14,7 @@ use scp_client::{
         Durability, Reference, Resource, ResourceKind, Volume,
     },
 };
-use scp_formats::push::{Binding, CertificateSource, Owner, ShareStep, WantedDatabase, is_default_user};
+use scp_formats::push::{Binding, CertificateSource, Owner, ShareStep, WantedDatabase};
 use scp_model::{database::Engine, site::Route, texts as terms};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -417,7 +417,7 @@ fn default_owner(
         (None, None) | (Some(_), _) => return None,
     };
 
-    if !is_default_user(user, owner.name) {
+    if !owner.is_default_user(user) {
         return None;
     }
 

@@ -347,6 +347,10 @@ pub enum EventKind {
     ShareGrown {
         size_mib: u64,
     },
+    /// A resource or a project has got this name.
+    Renamed {
+        name: Name,
+    },
 }
 
 impl EventKind {

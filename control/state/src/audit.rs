@@ -329,6 +329,7 @@ pub fn subject_of(command: &Command) -> Subject {
         | Command::ReplacePrimary(ReplacePrimary { database, .. })
         | Command::SetDormant(SetDormant { database, .. }) => resource(Kind::Database, *database),
         Command::SwitchData(switch) => switch.subject,
+        Command::Rename(rename) => rename.subject,
         Command::SetDataClass(SetDataClass { subject, .. })
         | Command::MoveToTrash(MoveToTrash { subject, .. })
         | Command::RestoreFromTrash(RestoreFromTrash { subject, .. })

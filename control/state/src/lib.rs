@@ -49,6 +49,7 @@ pub mod feasibility;
 mod fills;
 mod flattening;
 mod foreign_data;
+pub mod former_names;
 pub mod invariants;
 mod keys;
 pub mod level;

@@ -68,6 +68,10 @@ pub(crate) fn of_router(place: &DnsmasqContext<'_>, router: &Router) -> Files {
          dhcp-hostsfile={dir}/leases\naddn-hosts={dir}/names\n"
     );
 
+    for former in former_domains(router) {
+        writeln!(text, "local=/{former}/").expect(WRITES);
+    }
+
     if router.has_way_out || router.lan.is_some() {
         let resolver = names::transit_address(place.router, End::Node);
         writeln!(text, "server={resolver}#{RESOLVER_PORT}").expect(WRITES);
@@ -193,11 +197,17 @@ fn lease(segment: &Segment, port: &LocalPort, domain: &str) -> String {
     lines
 }
 
+fn former_domains(router: &Router) -> impl Iterator<Item = String> {
+    router.former_domains.iter().filter_map(|former| names::domain(former))
+}
+
 fn name_table(router: &Router, domain: &str) -> String {
     let mut text = String::new();
     for named in &router.names {
+        let former: String =
+            former_domains(router).map(|former| format!(" {}.{former}", named.name)).collect();
         for address in &named.addresses {
-            writeln!(text, "{address} {0}.{1} {0}", named.name, domain).expect(WRITES);
+            writeln!(text, "{address} {0}.{1} {0}{former}", named.name, domain).expect(WRITES);
         }
     }
     text

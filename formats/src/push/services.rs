@@ -34,6 +34,7 @@ pub struct Owner<'a> {
     pub bound: &'a [v1::AppDatabase],
     /// The users of the logins that its bindings accept.
     pub login_users: &'a [String],
+    former_names: v1::FormerNames,
     /// The response to [`Owner::capacity_query`].
     pub city: v1::AppCapacity,
 }
@@ -141,6 +142,7 @@ impl<'a> Owner<'a> {
                 .map(|share| (share, program.runtime == Runtime::Oci.word())),
             bound: existing.map_or(&[], |existing| &existing.spec.databases),
             login_users: existing.map_or(&[], |app| &app.spec.logins.users),
+            former_names: existing.and_then(|app| app.spec.former_names.clone()).unwrap_or_default(),
             city: v1::AppCapacity::default(),
         }
     }
@@ -155,19 +157,28 @@ impl<'a> Owner<'a> {
     }
 
     /// Returns the database that is actually bound for a stated name. A rollback with data binds a copy such
-    /// as `NAME-r7`, while the settings still state `NAME`, which has the abandoned data.
+    /// as `NAME-r7`, while the settings still state `NAME`, which has the abandoned data. They also still state
+    /// the former name of a renamed database, and a push must not create an empty one for it.
     fn after_rollbacks(&self, stated: &str) -> String {
         let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         let is_restored = |name: &&str| {
             let numbers = name.strip_prefix(stated).and_then(|rest| rest.strip_prefix("-r"));
             numbers.is_some_and(|numbers| numbers.split("-r").all(is_number))
         };
-        self.bound
-            .iter()
-            .map(|binding| binding.database.name.as_str())
-            .find(is_restored)
-            .unwrap_or(stated)
-            .to_owned()
+        let bound = || self.bound.iter().map(|binding| binding.database.name.as_str());
+        if let Some(name) = bound().find(|name| *name == stated || is_restored(name)) {
+            return name.to_owned();
+        }
+
+        let mut renamed = self.former_names.databases.iter();
+        let present = renamed.find(|(former, _)| former.as_str() == stated || is_restored(&former.as_str()));
+        present.map_or(stated, |(_, present)| present.as_str()).to_owned()
+    }
+
+    /// Whether a database user has the name that the application's user gets when nobody states one.
+    pub fn is_default_user(&self, user: &str) -> bool {
+        is_default_user(user, self.name)
+            || self.former_names.app.iter().any(|name| is_default_user(user, name))
     }
 
     /// The database that a dump or another option means if the settings state none: the only bound one.
@@ -324,6 +335,7 @@ impl<'a> Owner<'a> {
     pub fn mounts(&self, shared: &[SharedDirectory], before: &[AppMount]) -> Vec<AppMount> {
         let mount = |directory: &SharedDirectory| {
             let named = directory.share.as_ref().map(ToString::to_string);
+            let named = named.map(|name| self.former_names.shares.get(&name).cloned().unwrap_or(name));
             let is_same =
                 |old: &&AppMount| old.path == directory.path && named.iter().all(|name| *name == old.share);
             let is_alone =

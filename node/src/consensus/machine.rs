@@ -339,6 +339,7 @@ mod tests {
             created_at: at,
             egress: Default::default(),
             trash_retention_s: None,
+            former_names: Vec::new(),
         };
 
         state.tenancy.projects.insert(project, main);

@@ -27,7 +27,7 @@ pub(crate) fn service(state: &State, id: ResourceId) -> Option<Service> {
     let database = Database::of(&resource.spec)?;
     let outside = database.outside.as_ref().and_then(|outside| outside.address).map(IpAddr::V4);
     Some(Service {
-        names: vec![state.database_name(resource), format!("{}.db", resource.name)],
+        names: state.database_hosts(resource),
         addresses: database.addresses.iter().copied().chain(outside).collect(),
     })
 }

@@ -5,7 +5,7 @@ import { t } from "../i18n";
 import { Secret } from "../ui/notices";
 import { on } from "./command";
 import { changedPairs, editing } from "./edit";
-import { type Action, action, checkboxField, destructive, thenOpen, thenShow, type Values } from "./model";
+import { type Action, action, checkboxField, destructive, nameField, thenOpen, thenShow, type Values } from "./model";
 import { pairsField } from "./settings";
 
 /** Where a kind is: `/v1/PATH`, `#/ROUTE` (its path when absent) and `scpctl NOUN`. */
@@ -50,6 +50,15 @@ export const activation = (place: Place, item: Named) =>
     title: `${t("Activate")}: ${item.name}`,
     command: () => on(`activate ${place.noun}`, item),
     requests: () => call("POST", `${pathOf(place, item)}/activate`),
+  }));
+
+export const renaming = (place: Place, item: Named) =>
+  action(t("Rename"), () => ({
+    title: `${t("Rename")}: ${item.name}`,
+    manual: "operating/renaming",
+    fields: { name: nameField(item.name) },
+    command: ({ name }) => on(`${place.noun} rename`, item, name),
+    requests: ({ name }) => call("POST", `${pathOf(place, item)}/rename`, { name } satisfies Api["Rename"]),
   }));
 
 /** Labels, protection, and deletion by way of the trash. `final`: the trash cannot hold this object. */

@@ -3,7 +3,7 @@ import { may } from "../api/access";
 import { call } from "../api/client";
 import type { Api, App } from "../api/types";
 import { on, option, size } from "../forms/command";
-import { lifecycle, type Place, pathOf } from "../forms/common";
+import { lifecycle, type Place, pathOf, renaming } from "../forms/common";
 import { editing } from "../forms/edit";
 import {
   action,
@@ -154,6 +154,7 @@ export function appActions(app: App) {
     configure(app),
     !isStopped(app) && simple(app, t("Restart"), "restart", { restart: true }),
     !isStopped(app) && simple(app, t("Stop"), "stop", { running: false }),
+    renaming(APPS, app),
     ...lifecycle(APPS, app),
   ];
 }

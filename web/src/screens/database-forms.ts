@@ -4,7 +4,7 @@ import { call, get, sendCall } from "../api/client";
 import { city, hasOneServer } from "../api/live";
 import type { Api, Database } from "../api/types";
 import { gibToMib, inProject, on, option, size } from "../forms/command";
-import { lifecycle, type Place, pathOf, showSecret } from "../forms/common";
+import { lifecycle, type Place, pathOf, renaming, showSecret } from "../forms/common";
 import { editing, setting } from "../forms/edit";
 import {
   action,
@@ -345,6 +345,7 @@ export function databaseActions(database: Database) {
     outsideAccess(database),
     changeDurability(database),
     encrypting(DATABASES, database),
+    renaming(DATABASES, database),
     ...lifecycle(DATABASES, database),
   ];
 }

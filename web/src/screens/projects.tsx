@@ -4,7 +4,7 @@ import { call, url } from "../api/client";
 import { useAll, useItems } from "../api/hooks";
 import type { Api } from "../api/types";
 import { option } from "../forms/command";
-import { activation, deletion, labelling, type Place } from "../forms/common";
+import { activation, deletion, labelling, type Place, renaming } from "../forms/common";
 import { editing, setting } from "../forms/edit";
 import { action, destructive, nameField, numberField, objectField, sizeField, thenOpen } from "../forms/model";
 import { type Label, t } from "../i18n";
@@ -193,6 +193,7 @@ export const projectList = screenOf<Project>({
     may.manage(it.id) && activation(PROJECTS, { ...it, name: projectName(it.id) }),
     may.administer() && setQuota(it),
     may.administer() && setLimits(it),
+    may.administer() && renaming(PROJECTS, { ...it, name: projectName(it.id) }),
     may.administer() && labelling(PROJECTS, { ...it, name: projectName(it.id) }),
     may.administer() && deletion(PROJECTS, { ...it, name: projectName(it.id) }, "?purge=true"),
     may.administer() && erase(it),

@@ -39,6 +39,7 @@ mod databases;
 mod images;
 mod nodes;
 mod operations;
+mod rename;
 mod residency;
 mod resources;
 mod tenancy;
@@ -52,7 +53,7 @@ use utoipa::openapi::{
 
 pub use self::{
     access::*, activation::*, apps::*, backups::*, city::*, databases::*, images::*, nodes::*, operations::*,
-    residency::*, resources::*, tenancy::*, trash::*, vms::*,
+    rename::*, residency::*, resources::*, tenancy::*, trash::*, vms::*,
 };
 
 /// The names that a row and its expansion use.

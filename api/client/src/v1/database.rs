@@ -229,7 +229,9 @@ impl Database {
     pub fn main_user<'a>(&'a self, name: &'a str) -> &'a str {
         let users = self.users.iter().map(String::as_str);
         let is_read_only = |user: &str| self.read_only_users.iter().any(|listed| listed == user);
-        users.min_by_key(|user| (is_read_only(user), *user != name)).unwrap_or(name)
+        // A renamed database's first user has the name of its main logical database.
+        let main = self.databases.first().map(String::as_str);
+        users.min_by_key(|user| (is_read_only(user), *user != name, Some(*user) != main)).unwrap_or(name)
     }
 
     /// Picks the default logical database from the list `of`: the entry called `name`, or else the first entry.

@@ -22,6 +22,7 @@ pub mod network;
 pub mod node;
 pub mod operation;
 pub mod problem;
+pub mod rename;
 pub mod resource;
 pub mod service;
 pub mod tenancy;
@@ -54,6 +55,7 @@ pub use self::{
     node::{disk::*, join_approval::*, *},
     operation::*,
     problem::*,
+    rename::*,
     resource::{annotation::*, trash::*, *},
     service::*,
     tenancy::{directory::*, project_export::*, provider::*, session::*, token::*, user::*, *},

@@ -62,6 +62,7 @@ fn future_default(os: &Os, project: ProjectId) -> Option<Resource> {
         last_app: None,
         activity: Default::default(),
         past_tenures: Vec::new(),
+        former_names: Vec::new(),
     })
 }
 

@@ -302,6 +302,15 @@ impl Adapter<'_> {
             };
             let host = format!("{}.db", database.name);
             binding.former_hosts.extend([format!("{host}.{}.internal", project.name), host]);
+
+            // The original may have had other names, before the backup or since.
+            let state = &self.run.call.state;
+            let living = state.resources.get(&ResourceKey { kind: Kind::Database, id: binding.database });
+            for host in living.map(|living| state.database_hosts(living)).unwrap_or_default() {
+                if !binding.former_hosts.contains(&host) {
+                    binding.former_hosts.push(host);
+                }
+            }
         }
     }
 

@@ -75,7 +75,10 @@ impl InPlace {
         for object in saved {
             let Subject::Resource(with) = object.subject else { continue };
             let is_namesake = |other: &Subject| {
-                let is_same_name = state.name_of(*other) == Some(&object.name);
+                let resource =
+                    if let Subject::Resource(key) = other { state.resources.get(key) } else { None };
+                let is_same_name = resource
+                    .is_some_and(|resource| resource.name == object.name || resource.was_named(&object.name));
                 other.kind() == object.subject.kind() && (is_same_name || *other == living.subject)
             };
             let by_id = present.iter().position(|other| *other == object.subject);
@@ -124,7 +127,10 @@ impl InPlace {
         let pair = self.switch.replacements.iter().find(|replacement| replacement.key() == key);
         let present = pair.and_then(|pair| state.resources.get(&pair.present)).map(|present| &present.spec);
 
-        if state.find_resource(key.kind, Some(adapter.project()), record.name.as_str()).is_some() {
+        // A stand-in must not take a former name either, under which clients still find the present object.
+        if pair.is_some()
+            || state.find_resource(key.kind, Some(adapter.project()), record.name.as_str()).is_some()
+        {
             let name = Name::new(format!("{}-{:08x}", record.name, adapter.operation.0.as_u128() as u32));
             let name = name.or_else(|_| Name::new(adapter.present(record.subject).id()));
             record.name = name.map_err(|error| Problem::invalid_field("name", error.to_string()))?;

@@ -58,7 +58,7 @@ impl EventFilter {
     fn new(call: &Call, query: &EventQuery) -> Result<Self, Problem> {
         let mut invalid = Invalid::default();
         let project = query.project.as_deref().and_then(|text| {
-            let project = call.find_project(text).map_err(Unusable::from);
+            let project = call.find_project_to_use(text).map_err(Unusable::from);
             invalid.take("project", project).map(|project| project.id)
         });
 

@@ -92,7 +92,7 @@ pub(crate) async fn delete_file(mut call: Call, Path(id): Path<String>) -> Answe
 }
 
 pub(crate) async fn list_files(call: Call, Path(project): Path<String>) -> Answer {
-    let project = call.find_project(&project)?.id;
+    let project = call.find_project_to_use(&project)?.id;
     call.may(Action::ResourceRead, Scope::Project(project))?;
     call.ok(&v1::StoredFiles { items: view::files::of_project(&call.state, project) })
 }
@@ -101,7 +101,7 @@ pub(crate) async fn delete_project_file(
     mut call: Call,
     Path((project, id)): Path<(String, String)>,
 ) -> Answer {
-    let project = call.find_project(&project)?;
+    let project = call.find_project_to_use(&project)?;
     let scope = Scope::Project(project.id);
     call.may(Action::ResourceManage, scope)?;
 

@@ -46,6 +46,7 @@ mod project;
 mod project_export;
 mod provider;
 mod pull;
+mod rename;
 mod residency;
 pub mod resource;
 mod session;
@@ -83,6 +84,7 @@ pub(crate) fn all() -> OpenApiRouter<Server> {
         .merge(residency())
         .merge(trash::all())
         .merge(activation::all())
+        .merge(rename::all())
         .merge(resource::all())
 }
 

@@ -122,8 +122,12 @@ fn is_of_kind(entry: &Resource, kind: &v1::ObjectKind) -> bool {
 
 /// Finds an entry by id or name, among those that the caller may see.
 fn find_entry<'a>(call: &'a Call, text: &str, query: &v1::TrashQuery) -> Result<&'a Resource, Problem> {
-    let project =
-        query.project.as_deref().map(|text| call.find_project(text)).transpose()?.map(|project| project.id);
+    let project = query
+        .project
+        .as_deref()
+        .map(|text| call.find_project_to_use(text))
+        .transpose()?
+        .map(|project| project.id);
     let candidates = call.state.trash().filter(|entry| {
         project.is_none_or(|project| entry.project == Some(project))
             && query.kind.as_ref().is_none_or(|kind| is_of_kind(entry, kind))

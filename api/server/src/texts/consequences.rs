@@ -27,6 +27,9 @@ scp_model::catalogue! {
     would_create(object) = "{object} is created";
     would_change(object) = "{object} is changed";
     would_rename(object, name) = "{object} is renamed to {name}";
+    would_keep_sql_names(object) = "{object} keeps its users and inner databases, and its former host name until another database takes that name";
+    would_need_app_name(object) = "{object} keeps its URLs. A push under its former name creates another application";
+    would_need_project_name(object) = "OpenStack clients that name {object} need its new name. Contexts reach its objects under the former name, until another project takes that";
     would_delete(object) = "{object} is deleted for good";
     would_trash(object, duration) = "{object} goes to the trash for {duration}";
     would_trash_with(object, vm) = "{object} goes to the trash with {vm}";

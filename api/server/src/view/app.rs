@@ -70,6 +70,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
 
     v1::App {
         phase,
+        former_names: former_names(state, record),
         message,
         url: routes.first().map(|route| state.app_settings().url(&route.host, &path(&route.path))),
         routes: routes.iter().map(ToString::to_string).collect(),
@@ -293,6 +294,19 @@ pub(crate) fn task(number: u64, task: &Task) -> v1::AppTask {
         epoch: task.epoch.map(|epoch| epoch.0),
         created_at: task.created_at.into(),
     }
+}
+
+fn former_names(state: &State, app: AppRecord<'_>) -> Option<v1::FormerNames> {
+    let own = app.resource.former_names.iter().map(|former| former.name.to_string());
+    let mut names = v1::FormerNames { app: own.collect(), ..v1::FormerNames::default() };
+    for store in app.spec.template.data().iter().filter_map(|key| state.resources.get(key)) {
+        let of_kind =
+            if store.key().kind == Kind::Database { &mut names.databases } else { &mut names.shares };
+        of_kind.extend(
+            store.former_names.iter().map(|former| (former.name.to_string(), store.name.to_string())),
+        );
+    }
+    (names != v1::FormerNames::default()).then_some(names)
 }
 
 pub(crate) fn app_settings(state: &State) -> v1::AppSettings {

@@ -293,6 +293,7 @@ fn verb(command: &Command) -> &'static str {
         Command::UseSecondFactor(_) => "use second factor of",
         Command::ResumeApiToken(_) => "resume",
         Command::Activate(_) => "activate",
+        Command::Rename(_) => "rename",
         Command::SealSecrets(_) => "encrypt secrets of",
         Command::ReplaceAuthority(_) => "replace CA of",
         Command::AddProjectKey(_) => "create encryption key of",

@@ -131,6 +131,7 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::TimeCorrected { .. } => "time_corrected",
         EventKind::CityBegunAgain { .. } => "city_begun_again",
         EventKind::VmRenamed { .. } => "vm_renamed",
+        EventKind::Renamed { .. } => "renamed",
         EventKind::VmResized { .. } => "vm_resized",
         EventKind::VmSnapshotTaken { .. } => "vm_snapshot_taken",
         EventKind::VmReverted { .. } => "vm_reverted",
@@ -233,7 +234,7 @@ fn sentence(state: &State, event: &Event) -> Text {
         EventKind::VmPowerSet { power: Power::Running } => texts::event_to_be_running(subject),
         EventKind::VmPowerSet { power: Power::Stopped } => terms::event_to_be_stopped(subject),
         EventKind::VmRebootAsked => texts::event_to_be_rebooted(subject),
-        EventKind::VmRenamed { name } => texts::event_renamed_to(subject, name),
+        EventKind::VmRenamed { name } | EventKind::Renamed { name } => texts::event_renamed_to(subject, name),
         EventKind::VmResized { flavor } => texts::event_resized_to_effective_at_next(subject, flavor),
         EventKind::Labelled => texts::event_has_new_labels(subject),
         EventKind::Activated => texts::event_was_activated(subject),
@@ -369,6 +370,7 @@ fn details(state: &State, kind: &EventKind) -> Value {
         | EventKind::ImageCreated { name }
         | EventKind::VmCreated { name }
         | EventKind::VmRenamed { name }
+        | EventKind::Renamed { name }
         | EventKind::VmSnapshotTaken { name }
         | EventKind::VmReverted { name }
         | EventKind::ResourceCreated { name }

@@ -495,3 +495,37 @@ fn source_of(city: &FakeCity, copy: &str) -> Option<ResourceId> {
     let id = living(city, Kind::Database, copy).id;
     Some(city.cluster.snapshot().spec_of::<Database>(id)?.from.as_ref()?.of)
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_renamed_application_keeps_its_earlier_backups_and_its_way_forward() {
+    let (city, then) = with_backup().await;
+    let before = shop(&city);
+    let done = restore(&city, "member", go_back("app", "shop", then)).await;
+    assert_eq!(done["phase"], "succeeded", "{done}");
+
+    city.post("member", "/v1/apps/shop/rename", json!({ "name": "store" })).await.expect(204);
+    city.post("member", "/v1/databases/ledger/rename", json!({ "name": "books" })).await.expect(204);
+    city.post("admin", "/v1/projects/default/rename", json!({ "name": "town" })).await.expect(204);
+
+    let store = city.get("member", "/v1/apps/store?project=default").await.ok();
+    assert_eq!(store["routes"], json!(["shop.example.org", "shop.apps.internal"]));
+    assert_eq!(store["former_names"]["databases"], json!({ "ledger": "books" }));
+
+    let state = city.cluster.snapshot();
+    let books = living(&city, Kind::Database, "books");
+    assert_eq!(state.main_schema(books.id), Some(&name("ledger")));
+    assert!(state.database_hosts(&books).contains(&"ledger.db.default.internal".to_owned()));
+
+    // Only the database that the restore has replaced has a backup, under the former name.
+    let query =
+        RestoreQuery { kind: SavedKind::Database, name: "books", projects: &[DEFAULT], to: None, from: None };
+    assert!(state.restore_point(&query).is_ok());
+
+    let mut forward = undoing(&done);
+    forward["name"] = json!("store");
+    let done = restore(&city, "member", forward).await;
+    assert_eq!(done["phase"], "succeeded", "{done}");
+    let id = living(&city, Kind::App, "store").id;
+    let data = city.cluster.snapshot().spec_of::<App>(id).map(|app| app.template.data());
+    assert_eq!(data, Some(before.template.data()));
+}

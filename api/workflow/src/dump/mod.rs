@@ -158,7 +158,8 @@ pub async fn load(into: &DatabaseLogin, dump: &Dump, purpose: Purpose, host: &dy
 fn default_owner_of(app: &Resource<App>, login: &Login) -> Option<DefaultOwner> {
     let mut bindings = app.spec.databases.iter();
     let bound = bindings.find(|bound| bound.database.id == login.id && bound.schema == login.database)?;
-    if !is_default_user(&bound.user, &app.name) {
+    let former = app.spec.former_names.iter().flat_map(|names| &names.app);
+    if !former.chain([&app.name]).any(|name| is_default_user(&bound.user, name)) {
         return None;
     }
 

@@ -4,4 +4,5 @@ pub mod activation;
 pub mod annotate;
 pub mod deletion;
 pub mod label;
+pub mod rename;
 pub mod trash;

@@ -8,7 +8,13 @@ use scp_model::Text;
 
 use crate::{
     app::App,
-    commands::{compliance::data_rules, object::label},
+    commands::{
+        compliance::data_rules,
+        object::{
+            label,
+            rename::{self, Renamed},
+        },
+    },
     error::Result,
     output::{fields, mib, table},
     quantity,
@@ -29,6 +35,8 @@ pub enum Command {
     List(label::Filter),
     /// Set labels of a project, or remove them: team=water owner=
     Label(label::Set),
+    /// Give a project another name; its former host names still work
+    Rename(rename::Args),
     /// Everything about a project
     #[command(visible_aliases = ["get", "info"])]
     Show {
@@ -188,6 +196,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&projects, |projects| rows(projects))
         }
         Command::Label(order) => label::set(app, "projects", None, order, show).await,
+        Command::Rename(args) => rename::run(Renamed::Project, args, app).await,
         Command::Show { name } => app.out.data(&client.get_project(name).await?, show),
         Command::Create { name, department, quota } => {
             let order = v1::ProjectCreate {

@@ -30,7 +30,10 @@ pub use self::transfer::save_to;
 use super::{Verb, run as run_verb};
 use crate::{
     app::App,
-    commands::vm::explain,
+    commands::{
+        object::rename::{self, Renamed},
+        vm::explain,
+    },
     error::{CliError, Result},
     output::clean,
 };
@@ -85,6 +88,8 @@ pub enum Command {
     /// The logins with which it reaches its databases
     #[command(subcommand)]
     Login(login::Command),
+    /// Give it another name; its data, URLs and backups stay, and nothing restarts
+    Rename(rename::Args),
     /// Its releases, the oldest first
     Releases(Named),
     /// Save the package of a release to a file
@@ -147,6 +152,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Releases(Named { name }) => {
             app.out.data(&find(name, app).await?.spec.releases, |all| shown::releases(all))
         }
+        Command::Rename(args) => rename::run(Renamed::App, args, app).await,
         Command::Download(args) => transfer::download(args, app).await,
         Command::Promote(args) => transfer::promote(args, app).await,
         Command::Publish(args) => catalog::publish(args, app).await,

@@ -23,7 +23,13 @@ use self::{changes::Changed, users::UserCommand};
 use super::{Shown, Verb, run as run_verb};
 use crate::{
     app::App,
-    commands::{object::activation, vm::explain},
+    commands::{
+        object::{
+            activation,
+            rename::{self, Renamed},
+        },
+        vm::explain,
+    },
     error::{CliError, Exit, Result},
     moment::moment,
     output::fields,
@@ -48,6 +54,8 @@ pub enum Command {
     Change(Changed),
     #[command(flatten)]
     Settings(settings::Command),
+    /// Give it another name; its users, inner databases and backups stay, and the former host name still works
+    Rename(rename::Args),
     /// Create a database; its password is shown once
     #[command(visible_alias = "add")]
     Create {
@@ -340,6 +348,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             change(name, order, changed.consent(), app).await
         }
         Command::Settings(command) => settings::run(command, app).await,
+        Command::Rename(args) => rename::run(Renamed::Database, args, app).await,
         Command::Create {
             name,
             engine,

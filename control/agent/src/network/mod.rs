@@ -187,6 +187,9 @@ impl Builder<'_> {
     fn build(mut self, domain: &Domain) -> Router {
         self.router.has_way_out = domain.has_way_out;
         self.router.domain = domain.name.clone();
+        let project = self.state.tenancy.projects.get(&domain.project);
+        let domains = project.map(scp_state::former_names::dns_domains).unwrap_or_default();
+        self.router.former_domains = domains.into_iter().skip(1).collect();
         self.router.lan = domain.networks.first().and_then(|network| self.state.lan_of(*network));
         self.add_inner_ranges(domain);
 
@@ -349,9 +352,11 @@ impl Builder<'_> {
         for resource in state.users_of(key) {
             let Some(database) = Database::of(&resource.spec) else { continue };
             segment.services.extend(self.services(resource.id, database));
-            if let Ok(name) = Name::new(format!("{}.db", resource.name)) {
+            for label in state.dns_labels(resource) {
                 let addresses = database.addresses.iter().copied().collect();
-                self.router.names.push(DnsName { name, addresses });
+                self.router
+                    .names
+                    .extend(Name::new(format!("{label}.db")).map(|name| DnsName { name, addresses }));
             }
         }
 
@@ -363,8 +368,10 @@ impl Builder<'_> {
             let first_port = NFS_PORT;
             let last_port = NFS_PORT + 1;
             segment.services.push(Service { address, first_port, last_port, outside: BTreeSet::new() });
-            let name = Name::new(format!("{}.share", resource.name));
-            self.router.names.extend(name.map(|name| DnsName { name, addresses: vec![address] }));
+            for label in state.dns_labels(resource) {
+                let name = Name::new(format!("{label}.share"));
+                self.router.names.extend(name.map(|name| DnsName { name, addresses: vec![address] }));
+            }
         }
 
         segment.services.extend(state.users_of(key).filter_map(balancers::at_own_address));

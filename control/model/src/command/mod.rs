@@ -15,6 +15,7 @@ pub mod identity;
 pub mod image;
 pub mod keys;
 pub mod node;
+pub mod rename;
 pub mod residency;
 pub mod resource;
 pub mod session;
@@ -27,8 +28,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     amend::*, api_token::*, app::*, approval::*, audit::*, city::*, compute::*, directory::*, disk::*,
-    egress::*, identity::*, image::*, keys::*, node::*, residency::*, resource::*, session::*, trash::*,
-    vm_snapshot::*,
+    egress::*, identity::*, image::*, keys::*, node::*, rename::*, residency::*, resource::*, session::*,
+    trash::*, vm_snapshot::*,
 };
 pub use crate::backup::target::{ChangeTarget, ReportTarget};
 pub use crate::backup::vault::{ChangeVault, ReportVault};
@@ -204,6 +205,7 @@ commands! {
         NoteApprovalMail(NoteApprovalMail) = 250,
         GrowShare(GrowShare) = 252,
         SwitchData(Box<SwitchData>) = 253,
+        Rename(Rename) = 291,
     }
 }
 

@@ -259,6 +259,9 @@ crate::catalogue! {
     trash_holds_space() = "the disk space for this is held by deleted objects, which stay in the trash until they expire";
     trash_is_full() = "the project's trash holds more than its disk quota, or too many entries";
     switch_needs_trash() = "the project's trash is switched off, so the present data could not be kept";
+    app_is_in_catalog(app) = "app {app} is published, and others install it by its name. Take it out of the catalog first";
+    rename_awaits_operation(operation) = "cannot change while operation {operation} runs in the project. Wait for its end";
+    rename_needs_other_kind() = "only applications, databases, projects and VMs can be renamed";
     switch_needs_stop(what) = "{what} has not stopped yet";
     switch_needs_release(app) = "app {app} has no live release";
     replacement_does_not_fit(name) = "the data that is to replace {name} is incomplete, or of another kind";

@@ -97,6 +97,9 @@ pub struct Router {
     pub has_way_out: bool,
     /// The DNS domain, such as `shop.internal`. Port names resolve with and without it.
     pub domain: String,
+    /// The domains from before the project was renamed. The same names resolve below them.
+    #[serde(default)]
+    pub former_domains: Vec<String>,
     /// Names and addresses of all of the router's ports, on any node.
     pub names: Vec<DnsName>,
     /// Addresses of the members of each security group that a rule refers to, wherever they are.

@@ -9,6 +9,7 @@
 
 pub mod activity;
 pub mod annotation;
+pub mod former_name;
 pub mod label;
 pub mod trash;
 
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     activity::ServiceActivity,
+    former_name::FormerName,
     trash::{Tenure, Trashed},
 };
 use crate::{
@@ -62,11 +64,17 @@ pub struct Resource {
     /// Who had this volume's or database's place before each switch, the earliest first.
     #[serde(default, with = "Since::<5>")]
     pub past_tenures: Vec<Tenure>,
+    #[serde(default, with = "Since::<5>")]
+    pub former_names: Vec<FormerName>,
 }
 
 impl Resource {
     pub fn key(&self) -> ResourceKey {
         ResourceKey { kind: self.spec.kind(), id: self.id }
+    }
+
+    pub fn was_named(&self, name: &Name) -> bool {
+        self.former_names.iter().any(|former| former.name == *name)
     }
 }
 

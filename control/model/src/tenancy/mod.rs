@@ -97,6 +97,8 @@ pub struct Project {
     /// How long the trash retains entries; defaults to [`RETENTION_S`](crate::resource::trash::RETENTION_S).
     #[serde(default, with = "Since::<3>")]
     pub trash_retention_s: Option<u64>,
+    #[serde(default, with = "Since::<5>")]
+    pub former_names: Vec<crate::resource::former_name::FormerName>,
 }
 
 /// Limits on a project's concurrent usage. Usage is counted in `apply`, so concurrent requests cannot exceed

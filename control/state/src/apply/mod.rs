@@ -44,6 +44,7 @@ mod node;
 mod operation;
 mod permit;
 mod placement;
+mod rename;
 mod report;
 mod resource;
 mod tenancy;
@@ -295,6 +296,7 @@ fn effect(command: &Command) -> &dyn Effect {
         AllowDatabaseExtension CorrectTime SetDataClass SetLegalBasis RemoveDisk RevokeApiToken ResumeApiToken
         RecordApiTokenUse ApproveJoin SetJoinApproval RevertVm AcceptReplica MoveToTrash
         RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
+        Rename
         Activate CancelTask ServeShare GrowShare MoveRouterAddress EndSession SetTotp UseSecondFactor;
         boxed:
         RequestApproval ChangeVault ReportVault ChangeTarget ReportTarget

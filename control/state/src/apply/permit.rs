@@ -146,6 +146,7 @@ fn speaker(command: &Command) -> Speaker {
         | Command::MoveToTrash(_)
         | Command::RestoreFromTrash(_)
         | Command::SwitchData(_)
+        | Command::Rename(_)
         | Command::PurgeFromTrash(_)
         | Command::SetTrashRetention(_)
         | Command::SetProtection(_)

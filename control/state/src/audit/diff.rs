@@ -100,6 +100,9 @@ pub enum AuditSettings {
     },
     Vault(VaultSettings),
     HostedVault(HostedVault),
+    Name {
+        name: Name,
+    },
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -195,6 +198,7 @@ fn settings(state: &State, command: &Command) -> Option<AuditSettings> {
         Command::ChangeTarget(change) => target(state, change),
         Command::ChangeVault(change) => vault(state, change),
 
+        Command::Rename(rename) => Some(AuditSettings::Name { name: state.name_of(rename.subject)?.clone() }),
         Command::SetResourceQuota(set) => {
             Some(AuditSettings::ResourceQuota { limit: state.quota_of(set.project, set.kind) })
         }

@@ -1,5 +1,6 @@
 //! What a name means: the existing object, with the backups of its *predecessors*, the deleted objects of the same project,
 //! kind and name. A restore gives an object a new id while the trash has the old one, so ids do not connect them.
+//! A renamed object takes the predecessors of its former name along.
 //! Among the objects that restores in place have exchanged, the recorded tenures tell which one counts at a time.
 
 use scp_model::{
@@ -33,18 +34,42 @@ impl State {
         if self.saved_object(object.subject).is_some() {
             return None;
         }
-        self.living_object(project, object.kind, object.name.as_str())
+        let namesake = || self.living_object(project, object.kind, object.name.as_str());
+        self.renamed_successor(project, object).or_else(namesake)
+    }
+
+    /// The first existing object that has given up a deleted object's name after that one's first backup.
+    fn renamed_successor(&self, project: ProjectId, object: &SavedObject) -> Option<SavedObject> {
+        let Subject::Resource(ResourceKey { kind, .. }) = object.subject else { return None };
+        let mut renames = Vec::new();
+        for resource in self.resources_in(project, kind) {
+            let former = resource.former_names.iter().find(|former| former.name == object.name);
+            renames.extend(former.map(|former| (former.until, resource.key())));
+        }
+        if renames.is_empty() {
+            return None;
+        }
+
+        let histories = self.backup_histories(project);
+        let first_backups = histories.iter().filter_map(|history| history.entries(object.subject).first());
+        let saved_at = first_backups.map(|entry| entry.backup.at).min()?;
+        let (_, key) = renames.into_iter().filter(|(until, _)| *until > saved_at).min()?;
+        self.saved_object(Subject::Resource(key)).filter(|living| living.kind == object.kind)
     }
 
     /// An object's predecessors that have backups in a repository.
     pub fn predecessors(&self, history: &BackupHistory<'_>, living: &SavedObject) -> Vec<Subject> {
         let mut objects = history.objects();
-        objects.retain(|object| object.kind == living.kind && object.name == living.name);
-
-        let subjects = objects.into_iter().map(|object| object.subject);
-        subjects
-            .filter(|subject| *subject != living.subject && self.saved_object(*subject).is_none())
-            .collect()
+        objects.retain(|object| {
+            object.kind == living.kind
+                && object.subject != living.subject
+                && self.saved_object(object.subject).is_none()
+        });
+        objects.retain(|object| {
+            let renamed = history.key.project.and_then(|project| self.renamed_successor(project, object));
+            renamed.map_or(object.name == living.name, |successor| successor.subject == living.subject)
+        });
+        objects.into_iter().map(|object| object.subject).collect()
     }
 
     /// Resolves a restore request to a restore point. It is ambiguous if the name matches in several projects, or only

@@ -291,6 +291,7 @@ impl Tenants {
             segments,
             has_way_out: !self.closed.contains(&number),
             domain: format!("Tenant_{number}.internal"),
+            former_domains: Vec::new(),
             names: ports.iter().map(name).collect(),
             groups: self.groups(&ports),
             policies,

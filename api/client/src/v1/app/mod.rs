@@ -21,6 +21,9 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct App {
     pub phase: AppPhase,
+    /// Absent unless the application or some of its data was renamed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_names: Option<super::FormerNames>,
     /// Why the application is not running as it should, or what its rollout waits for.
     pub message: Option<String>,
     /// The runtime with its version, such as `php8.2`. Absent for `static` and `oci`.

@@ -202,7 +202,7 @@ impl Twins<'_> {
         for binding in app.template.databases.values_mut() {
             let key = ResourceKey { kind: Kind::Database, id: binding.database };
             if let Some(original) = state.resources.get(&key) {
-                binding.former_hosts.extend([state.database_name(original), format!("{}.db", original.name)]);
+                binding.former_hosts.extend(state.database_hosts(original));
             }
             // The copy's files and variables may have the original's addresses.
             if let Some(original) = state.spec_of::<Database>(binding.database) {

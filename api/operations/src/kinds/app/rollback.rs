@@ -145,7 +145,7 @@ impl Plan {
                 template.databases.get(engine).filter(|database| database.database == former.database);
             let mut binding = current.unwrap_or(former).clone();
             let original = run.call.find_resource(Kind::Database, &former.database.to_string(), None)?;
-            binding.former_hosts.extend([state.database_name(original), format!("{}.db", original.name)]);
+            binding.former_hosts.extend(state.database_hosts(original));
 
             // Also block the original database's IP addresses, so that the rolled-back application cannot reach its newer data.
             let addresses = &run.call.made(state.spec_of::<Database>(former.database))?.addresses;

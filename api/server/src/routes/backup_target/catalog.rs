@@ -34,7 +34,7 @@ pub(crate) fn projects(call: &Call, wanted: Option<&str>) -> Result<BTreeMap<Pro
             && wanted.is_none_or(|wanted| wanted == name.as_str() || wanted == id.to_string())
     });
 
-    let present = match wanted.map(|text| call.find_project(text)) {
+    let present = match wanted.map(|text| call.find_project_to_use(text)) {
         None => call.projects(Action::ResourceRead),
         Some(Ok(project)) => {
             call.may(Action::ResourceRead, Scope::Project(project.id))?;

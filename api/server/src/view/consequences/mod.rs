@@ -21,6 +21,7 @@ mod networks;
 mod nodes;
 mod object;
 mod operations;
+mod renames;
 mod tables;
 mod users;
 mod vms;
@@ -53,6 +54,7 @@ pub(crate) fn between(call: &Call, before: &State, after: &State) -> Vec<v1::Con
 
     let differing = tables::differing(&before, &after);
     lifecycle::report(&mut out, &differing);
+    renames::report(&mut out, &differing);
     users::report(&mut out);
     city::report(&mut out);
     nodes::report(&mut out);

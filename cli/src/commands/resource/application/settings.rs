@@ -8,7 +8,7 @@ use scp_client::{
 };
 
 use super::super::certificate::{self, Files, PEM_BYTES_MAX};
-use crate::{app::App, error::Result, files, output::fields, quantity, question::Consent, terminal};
+use crate::{app::App, error::Result, files, output::fields, quantity, question::Consent};
 
 #[derive(Debug, clap::Args)]
 pub struct Command {
@@ -169,10 +169,7 @@ async fn set(args: &Args, app: &App) -> Result<()> {
 async fn change_urls(change: &AppSettingsChange, consent: Consent, app: &App) -> Result<AppSettings> {
     let before = app.client().await?.app_settings().await?.domain;
     let request = async |client: &Client| client.change_app_settings(change).await;
-    if consent.yes || !terminal::is_there() {
-        app.show_dry_run(&request).await?;
-    }
-    app.confirm_disruption("Change these URLs?", consent, &request).await?;
+    app.announce("Change these URLs?", consent, request).await?;
 
     let settings = changed(change, app).await?;
     if settings.former_domains.contains(&before) {

@@ -153,7 +153,7 @@ impl State {
     fn is_named_by_other_app(&self, app: AppRecord<'_>, store: ResourceKey) -> bool {
         let Some(resource) = self.resources.get(&store) else { return false };
         let Some(database) = Database::of(&resource.spec) else { return false };
-        let mut hosts = vec![self.database_name(resource), format!("{}.db", resource.name)];
+        let mut hosts = self.database_hosts(resource);
         hosts.extend(database.addresses.iter().map(ToString::to_string));
 
         let names_database = |template: &Template| hosts.iter().any(|host| names_host(template, host));

@@ -255,6 +255,7 @@ impl Change<'_> {
             last_app,
             activity: if is_quiet { ServiceActivity::Quiet } else { ServiceActivity::Normal },
             past_tenures: Vec::new(),
+            former_names: Vec::new(),
         };
 
         let key = resource.key();
@@ -352,6 +353,13 @@ impl Change<'_> {
 
     /// Renames a resource. The name must be free.
     pub(super) fn rename_resource(&mut self, key: ResourceKey, name: Name) {
+        self.set_resource_name(key, &name);
+        let subject = Subject::Resource(key);
+        self.event(subject, self.state.project_of(subject), EventKind::ResourceChanged);
+    }
+
+    /// Like [`Self::rename_resource`], without an event.
+    pub(super) fn set_resource_name(&mut self, key: ResourceKey, name: &Name) {
         let resource = self.state.resources.get_mut(&key).expect("a resource that is renamed is known");
         let resource = Arc::make_mut(resource);
         let before = std::mem::replace(&mut resource.name, name.clone());
@@ -366,11 +374,9 @@ impl Change<'_> {
             let copy = Unit::Replica(key.id);
             let head = Unit::Head(key.id);
             for holding in [Holding::Unit(copy), Holding::Unit(head), Holding::VolumeBackup(key.id)] {
-                self.state.rename_holding(holding, &name);
+                self.state.rename_holding(holding, name);
             }
         }
-
-        self.event(Subject::Resource(key), project, EventKind::ResourceChanged);
     }
 
     fn device(&self, key: ResourceKey) -> Option<Device> {

@@ -319,6 +319,7 @@ impl Change<'_> {
             last_app: old.last_app.clone(),
             activity: old.activity,
             past_tenures,
+            former_names: old.former_names.clone(),
             trashed: None,
             spec,
             ..new

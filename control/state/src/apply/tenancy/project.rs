@@ -43,6 +43,7 @@ impl Effect for CreateProject {
             created_at: change.now(),
             egress: Default::default(),
             trash_retention_s: None,
+            former_names: Vec::new(),
         };
         change.state.derived.names.insert((scope, name.clone()), subject);
         change.state.derived.usage.insert(id, Usage::default());

@@ -1,5 +1,5 @@
 //! Script commands: `trash KIND NAME`, `restore KIND NAME name=OTHER`, `purge KIND NAME`, `protect KIND NAME`,
-//! `activate KIND NAME`, `switch KIND NAME with=OTHER firmware=yes`.
+//! `activate KIND NAME`, `give-name KIND NAME name=OTHER`, `switch KIND NAME with=OTHER firmware=yes`.
 
 use scp_model::{
     Command, Kind, ProjectId, ResourceKey, Subject, VmId, command::*, resource::trash::PurgeReason,
@@ -36,6 +36,13 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             Command::SetProtection(SetProtection { subject: subject(world, line), is_protected })
         }
         "activate" => Command::Activate(Activate { subject: subject(world, line) }),
+        "give-name" => {
+            let subject = match line.subject(0) {
+                "project" => Subject::Project(ProjectId::from_u128(world.number("project", line.subject(1)))),
+                _ => subject(world, line),
+            };
+            Command::Rename(Rename { subject, name: words::name(line.setting("name").expect("name=…")) })
+        }
         "retention" => {
             let project = ProjectId::from_u128(world.number("project", line.subject(0)));
             Command::SetTrashRetention(SetTrashRetention {

@@ -189,6 +189,16 @@ impl State {
             }
         }
 
+        // So does a move, with the application's databases.
+        if let Command::HandOverApp(hand_over) = command
+            && let Some(app) = self.spec_of::<App>(hand_over.app)
+        {
+            for key in app.template.data().into_iter().filter(|key| key.kind == Kind::Database) {
+                let deletion = Command::MoveToTrash(MoveToTrash::new(Subject::Resource(key)));
+                needs.extend(self.approval_needs(actor, &deletion));
+            }
+        }
+
         if let Command::SetLegalBasis(set) = command {
             needs.extend(self.legal_basis_needs(*set));
         }

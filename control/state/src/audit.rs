@@ -330,6 +330,7 @@ pub fn subject_of(command: &Command) -> Subject {
         | Command::SetDormant(SetDormant { database, .. }) => resource(Kind::Database, *database),
         Command::SwitchData(switch) => switch.subject,
         Command::Rename(rename) => rename.subject,
+        Command::HandOverApp(hand_over) => resource(Kind::App, hand_over.app),
         Command::SetDataClass(SetDataClass { subject, .. })
         | Command::MoveToTrash(MoveToTrash { subject, .. })
         | Command::RestoreFromTrash(RestoreFromTrash { subject, .. })

@@ -165,8 +165,8 @@ impl<'a> Owner<'a> {
             let numbers = name.strip_prefix(stated).and_then(|rest| rest.strip_prefix("-r"));
             numbers.is_some_and(|numbers| numbers.split("-r").all(is_number))
         };
-        let bound = || self.bound.iter().map(|binding| binding.database.name.as_str());
-        if let Some(name) = bound().find(|name| *name == stated || is_restored(name)) {
+        let mut bound = self.bound.iter().map(|binding| binding.database.name.as_str());
+        if let Some(name) = bound.find(|name| *name == stated || is_restored(name)) {
             return name.to_owned();
         }
 

@@ -58,8 +58,8 @@ played! {
     versions: StepDatabase;
     // Not simulated. A golden test of the state covers this command, as does the CLI test table `in-place` on real servers.
     switches: SwitchData;
-    // Not simulated. A golden test of the state covers this command, as does the CLI test table `second-year` on a real server.
-    names: Rename;
+    // Not simulated. A golden test of the state covers these commands, as does the CLI test table `second-year` on a real server.
+    names: Rename HandOverApp;
     // Not simulated. The API's tests interrupt each step of an operation, and the CLI test table `operations`
     // runs on real servers.
     operations: ChangeOperation;

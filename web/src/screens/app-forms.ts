@@ -20,6 +20,7 @@ import { listField, switchField, textField } from "../forms/settings";
 import { t } from "../i18n";
 import { href } from "../route";
 import { type Access, accessFields, accessOptions, accessRule, accessValues } from "./app/access";
+import { moveToProject } from "./app/move";
 
 export const APPS: Place = { path: "apps", noun: "app" };
 
@@ -155,6 +156,7 @@ export function appActions(app: App) {
     !isStopped(app) && simple(app, t("Restart"), "restart", { restart: true }),
     !isStopped(app) && simple(app, t("Stop"), "stop", { running: false }),
     renaming(APPS, app),
+    moveToProject(app),
     ...lifecycle(APPS, app),
   ];
 }

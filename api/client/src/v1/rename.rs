@@ -1,4 +1,4 @@
-//! Other names for applications, databases and projects.
+//! Other names for applications, databases and projects, and other projects for applications.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,13 @@ use utoipa::ToSchema;
 pub struct Rename {
     /// The new name.
     pub name: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AppMove {
+    /// The project that the application moves to.
+    pub project: String,
 }
 
 /// The names that an application and its data have had. A package's settings may still state them.

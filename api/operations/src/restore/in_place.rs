@@ -315,7 +315,7 @@ async fn set_power(run: &mut Run, workloads: &[Subject], power: Power) -> Result
 }
 
 /// Stops the workloads in an orderly way, so that all their writes reach the data that is set aside.
-async fn stop(run: &mut Run, workloads: &[Subject]) -> Result<(), Problem> {
+pub(super) async fn stop(run: &mut Run, workloads: &[Subject]) -> Result<(), Problem> {
     renew(run).await?;
     set_power(run, workloads, Power::Stopped).await?;
 

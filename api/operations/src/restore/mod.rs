@@ -20,6 +20,7 @@ mod fill;
 pub mod in_place;
 mod load;
 pub mod moment;
+mod moving;
 mod proof;
 mod select;
 pub(crate) mod verdict;
@@ -80,6 +81,9 @@ pub struct Request {
     /// Set if the copy replaces the data of the object that has its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_place: Option<InPlace>,
+    /// Set if the object is an application that [moves](moving) to this project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    destination: Option<ProjectId>,
 }
 
 /// A restore point. It names its snapshots, so that every attempt reads the same ones even if newer ones
@@ -131,6 +135,7 @@ impl Request {
             to,
             services: services.iter().map(Point::new).collect(),
             in_place: None,
+            destination: None,
         }
     }
 
@@ -145,6 +150,7 @@ impl Request {
             object,
             services: Vec::new(),
             in_place: Some(InPlace { switch, is_from_trash: true }),
+            destination: None,
         }
     }
 
@@ -202,8 +208,13 @@ pub fn authorize(call: &Call, work: &Workflow) -> Result<(), Problem> {
     call.may(Action::VmManage, Scope::Project(project))
 }
 
-pub(super) async fn execute(run: &mut Run, work: &Workflow, request: Request) -> Result<Value, Problem> {
+pub(super) async fn execute(run: &mut Run, work: &Workflow, mut request: Request) -> Result<Value, Problem> {
     authorize(&run.call, work)?;
+    if let Some(destination) = request.destination {
+        run.call.may(Action::ResourceManage, Scope::Project(destination))?;
+        request.point = moving::save(run, &request).await?;
+    }
+
     let outcome = steps(run, &request).await;
     let duration_ms = run.call.cluster().now().since_ms(run.call.made(run.record())?.started_at);
     let subject = match request.purpose {
@@ -303,6 +314,8 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
                 in_place::saved_firmware(&run.call.state, &loaded, request.object.subject, switch.subject)
                     .await?;
             in_place::switch(run, &SwitchData { firmware, ..switch.clone() }).await?;
+        } else if request.destination.is_some() {
+            moving::hand_over(run, request, selection.root).await?;
         } else if !is_proof {
             run.update(OperationUpdate::Publish).await?;
         }
@@ -315,6 +328,10 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
         return finish_switch(run, request, switch, data_bytes).await;
     }
     changed.extend(run.call.made(run.record())?.created.iter().copied());
+    if let Some(destination) = request.destination {
+        data::renew(run).await?;
+        moving::ask_for_first_backups(run, destination, &changed).await;
+    }
     verify::all(run, request, changed, data_bytes).await?;
     Ok(selection.root)
 }

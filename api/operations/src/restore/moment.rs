@@ -148,7 +148,7 @@ impl Moment {
 }
 
 /// A project's repositories that can be asked for a backup now.
-fn writable_repositories(call: &Call, project: ProjectId) -> Vec<RepositoryKey> {
+pub(super) fn writable_repositories(call: &Call, project: ProjectId) -> Vec<RepositoryKey> {
     let state = &call.state;
     if state.level < Level::FIFTH {
         return Vec::new();
@@ -161,7 +161,7 @@ fn writable_repositories(call: &Call, project: ProjectId) -> Vec<RepositoryKey> 
         .collect()
 }
 
-async fn ask_for_backup(call: &Call, key: &RepositoryKey, item: Subject) -> Result<(), Problem> {
+pub(super) async fn ask_for_backup(call: &Call, key: &RepositoryKey, item: Subject) -> Result<(), Problem> {
     let time = call.cluster().now();
     let node = call.cluster().node();
     let identity = call.made(call.state.backups.targets.get(&key.target))?.access.identity.clone();

@@ -16,7 +16,7 @@ use scp_model::{
 use scp_state::{NameScope, State, apply::root_volume_id};
 use uuid::Uuid;
 
-use super::{Purpose, Request, adapt::Adapter, fill::lacks_data, load::Loaded, note};
+use super::{Purpose, Request, adapt::Adapter, fill::lacks_data, load::Loaded, moving, note};
 use crate::texts;
 
 pub(super) struct Selection {
@@ -90,6 +90,7 @@ impl Selection {
             if !selector.is_shared(record) {
                 match &request.in_place {
                     Some(in_place) => in_place.make_stand_in(&adapter, record)?,
+                    None if request.destination.is_some() => moving::make_successor(&adapter, record)?,
                     None => adapter.make_copy(record)?,
                 }
             }
@@ -153,6 +154,10 @@ impl Selector<'_> {
         let mut needed =
             settings.around(&[root], |record| record.is_service() || self.existing(record).is_none()).objects;
 
+        if self.request.destination.is_some() {
+            needed.retain(moving::takes_along);
+        }
+
         // Only the disks of a VM go back in place.
         if self.request.in_place.is_some() && matches!(root, Subject::Vm(_)) {
             needed.retain(|record| record.kind() == Some(Kind::Volume));
@@ -167,6 +172,9 @@ impl Selector<'_> {
             record.is_service() || record.made_for.is_some() || record.kind() == Some(Kind::Port);
         match self.request.purpose {
             Purpose::Return => true,
+            Purpose::Copy(_) if self.request.destination.is_some() => {
+                matches!(record.subject, Subject::Project(_))
+            }
             Purpose::Copy(_) => !self.request.is_of_project() && !is_private,
             Purpose::Proof => matches!(record.subject, Subject::Project(_)),
         }
@@ -203,6 +211,10 @@ impl Selector<'_> {
         let state = self.state;
         let project = self.request.project;
         let subject = record.subject;
+        if let Some(destination) = self.request.destination {
+            return (subject == Subject::Project(project)).then_some(Subject::Project(destination));
+        }
+
         let is_present = match &record.spec {
             _ if record.is_service() => state.saved_object(subject).is_some(),
             SavedSpec::Image(saved) => matches!(subject, Subject::Image(id)

@@ -27,6 +27,10 @@ scp_model::catalogue! {
     would_create(object) = "{object} is created";
     would_change(object) = "{object} is changed";
     would_rename(object, name) = "{object} is renamed to {name}";
+    would_keep_history_here(object) = "the earlier backups, snapshots, releases and logs of {object} stay in the present project until they expire";
+    would_use_network_of(object, project) = "{object} keeps its URLs, and gets the default network, security group and outgoing rules of {project}";
+    would_move_to_project(object, project) = "{object} moves to {project}, and gets a new id";
+    would_stop_for_move(object) = "{object} is stopped while all its data is saved and restored";
     would_keep_sql_names(object) = "{object} keeps its users and inner databases, and its former host name until another database takes that name";
     would_need_app_name(object) = "{object} keeps its URLs. A push under its former name creates another application";
     would_need_project_name(object) = "OpenStack clients that name {object} need its new name. Contexts reach its objects under the former name, until another project takes that";
@@ -71,7 +75,7 @@ scp_model::catalogue! {
     would_use_own_ca(host) = "the certificate for {host} is no longer used. Where the city's own CA takes over, browsers show a warning";
     would_move_domain(host) = "the addresses of applications change to {host}, which needs a DNS record";
     would_need_new_urls() = "an application learns its new URL when it restarts. One that stores its URL needs that setting changed, or it redirects back to the former one";
-    would_redirect(former, present) = "{former} redirects to {present}";
+    would_redirect(former, present) = "the URL {former} redirects to {present}";
     would_need_wildcard(host) = "the domain needs a new wildcard certificate for {host}. Until then, the city's own CA signs its names";
     would_end_queries(object) = "neither city can query the other under {object}";
     would_erase(object) = "all workloads, data and backups of {object}, its trash and its key are destroyed";

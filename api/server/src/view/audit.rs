@@ -294,6 +294,7 @@ fn verb(command: &Command) -> &'static str {
         Command::ResumeApiToken(_) => "resume",
         Command::Activate(_) => "activate",
         Command::Rename(_) => "rename",
+        Command::HandOverApp(_) => "move",
         Command::SealSecrets(_) => "encrypt secrets of",
         Command::ReplaceAuthority(_) => "replace CA of",
         Command::AddProjectKey(_) => "create encryption key of",

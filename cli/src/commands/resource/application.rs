@@ -8,6 +8,7 @@ mod env;
 mod kept_data;
 mod login;
 pub(super) mod logs;
+mod moving;
 mod persistent;
 mod pipe;
 mod pull;
@@ -90,6 +91,8 @@ pub enum Command {
     Login(login::Command),
     /// Give it another name; its data, URLs and backups stay, and nothing restarts
     Rename(rename::Args),
+    /// Move it to another project with its data and host names; it is stopped meanwhile
+    Move(moving::Args),
     /// Its releases, the oldest first
     Releases(Named),
     /// Save the package of a release to a file
@@ -153,6 +156,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&find(name, app).await?.spec.releases, |all| shown::releases(all))
         }
         Command::Rename(args) => rename::run(Renamed::App, args, app).await,
+        Command::Move(args) => moving::run(args, app).await,
         Command::Download(args) => transfer::download(args, app).await,
         Command::Promote(args) => transfer::promote(args, app).await,
         Command::Publish(args) => catalog::publish(args, app).await,

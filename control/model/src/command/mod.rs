@@ -206,6 +206,7 @@ commands! {
         GrowShare(GrowShare) = 252,
         SwitchData(Box<SwitchData>) = 253,
         Rename(Rename) = 291,
+        HandOverApp(Box<HandOverApp>) = 292,
     }
 }
 

@@ -259,6 +259,12 @@ crate::catalogue! {
     trash_holds_space() = "the disk space for this is held by deleted objects, which stay in the trash until they expire";
     trash_is_full() = "the project's trash holds more than its disk quota, or too many entries";
     switch_needs_trash() = "the project's trash is switched off, so the present data could not be kept";
+    move_was_overtaken(app) = "app {app} or its data was changed or used during the move, so it stays where it is. Repeat the move";
+    move_escapes_policy() = "has a weaker data policy than the application's data. An administrator can give it the same classes and clauses";
+    move_shares_host(host) = "{host} or its certificate also serves a site that stays, and both can belong to only one project. Remove that route, or upload the certificate again for a name that stays";
+    move_has_other_writers(data) = "another application, a running VM, an import or a client outside can write to {data}, and those writes would stay behind. Disconnect or stop it first";
+    move_needs_settled_release(app) = "app {app} needs a live release that is open to its visitors, and no rollout";
+    move_needs_other_project() = "is the application's own project";
     app_is_in_catalog(app) = "app {app} is published, and others install it by its name. Take it out of the catalog first";
     rename_awaits_operation(operation) = "cannot change while operation {operation} runs in the project. Wait for its end";
     rename_needs_other_kind() = "only applications, databases, projects and VMs can be renamed";

@@ -38,6 +38,7 @@ mod check;
 mod city;
 mod compliance;
 mod database;
+mod hand_over;
 mod image;
 mod network;
 mod node;
@@ -302,6 +303,7 @@ fn effect(command: &Command) -> &dyn Effect {
         RequestApproval ChangeVault ReportVault ChangeTarget ReportTarget
         DealSecret SealSecrets ReplaceAuthority StepDatabase ChangeOperation
         RecordAttempt CountersignAudit SwitchData
+        HandOverApp
         RegisterImage FillImage ChangeDirectory ChangeLogins
         InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource
         SetDataRules RecordAccess AddDisk ChangeVm Amend CreateApiToken RequestJoin ChangeEgress

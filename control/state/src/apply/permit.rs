@@ -147,6 +147,7 @@ fn speaker(command: &Command) -> Speaker {
         | Command::RestoreFromTrash(_)
         | Command::SwitchData(_)
         | Command::Rename(_)
+        | Command::HandOverApp(_)
         | Command::PurgeFromTrash(_)
         | Command::SetTrashRetention(_)
         | Command::SetProtection(_)

@@ -268,6 +268,7 @@ fn settings(state: &State, command: &Command) -> Option<AuditSettings> {
         | Command::MoveToTrash(_)
         | Command::RestoreFromTrash(_)
         | Command::SwitchData(_)
+        | Command::HandOverApp(_)
         | Command::PurgeFromTrash(_)
         | Command::SetDormant(_)
         | Command::CreateArchive(_)

@@ -60,6 +60,14 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
             create.spec.setup.root_password_hash = Some(String::new());
             Some(Command::CreateVm(create))
         }
+        Command::HandOverApp(hand_over) if !hand_over.certificates.is_empty() => {
+            let mut hand_over = hand_over.clone();
+            for issued in hand_over.certificates.values_mut().flat_map(|certificate| &mut certificate.issued)
+            {
+                issued.key.clear();
+            }
+            Some(Command::HandOverApp(hand_over))
+        }
         Command::SwitchData(switch) if switch.firmware.is_some() => {
             let mut switch = switch.clone();
             switch.firmware = Some(Box::default());

@@ -286,7 +286,7 @@ fn outside(database: &Database) -> Option<(ResourceId, Ipv4Addr)> {
 }
 
 /// The quota that a resource uses, in addition to counting as one of its kind.
-pub(super) fn takes_of(spec: &Spec) -> Resources {
+pub(crate) fn takes_of(spec: &Spec) -> Resources {
     match spec {
         Spec::Volume(volume) => Resources { disk_mib: volume.size_mib, ..Resources::default() },
         Spec::Database(database) => database::takes(database),

@@ -292,7 +292,11 @@ export const texts = {
     "Διεύθυνση εξωτερικού δικτύου ή auto. Κενό: οι διευθύνσεις των διακομιστών.",
   ],
   "Former domains": ["Domínios anteriores", "Dominios anteriores", "Προηγούμενοι τομείς"],
-  "Stop redirecting {name}": ["Deixar de redirecionar {name}", "Dejar de redirigir {name}", "Τέλος ανακατεύθυνσης: {name}"],
+  "Stop redirecting {name}": [
+    "Deixar de redirecionar {name}",
+    "Dejar de redirigir {name}",
+    "Τέλος ανακατεύθυνσης: {name}",
+  ],
   "Set the reverse proxies": [
     "Definir os proxies inversos",
     "Definir los proxies inversos",
@@ -400,6 +404,7 @@ export const texts = {
     "Una regla se aplica también a todas las clases más sensibles.",
     "Ένας κανόνας ισχύει και για όλες τις πιο ευαίσθητες κατηγορίες.",
   ],
+  "Move to another project": ["Mover para outro projeto", "Mover a otro proyecto", "Μεταφορά σε άλλο έργο"],
   "Move data that is elsewhere": [
     "Mover os dados que estão noutro local",
     "Trasladar los datos que están en otro lugar",

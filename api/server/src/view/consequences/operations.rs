@@ -14,7 +14,7 @@ use scp_model::{
 use scp_operations::{kinds::app::point::Plan, restore, workflow};
 use scp_workflow::{Request, push::AppPush};
 
-use super::{Effect, Object, Report, access, apps, databases, nodes, tables::rows};
+use super::{Effect, Object, Report, access, apps, databases, nodes, renames, tables::rows};
 use crate::{
     routes::resource::app::{change_access, deploy::with_final_names},
     texts, v1,
@@ -70,6 +70,10 @@ fn report_start(out: &mut Report<'_>, work: &Workflow) {
                 && let Some(in_place) = &request.in_place
             {
                 return report_switch(out, &in_place.switch, request.at().into());
+            }
+
+            if let Some((app, destination)) = request.ok().and_then(|request| request.moved_app()) {
+                return renames::report_move(out, app, destination);
             }
 
             // The lock of a restore in place holds the object's id; that of a copy does not.

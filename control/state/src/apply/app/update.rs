@@ -136,7 +136,7 @@ impl State {
             || live.shares().any(|id| self.is_open_to_others(app, ResourceKey { kind: Kind::Volume, id }))
     }
 
-    fn is_open_to_others(&self, app: AppRecord<'_>, store: ResourceKey) -> bool {
+    pub(in crate::apply) fn is_open_to_others(&self, app: AppRecord<'_>, store: ResourceKey) -> bool {
         let has_other_user = self
             .users_of(store)
             .any(|user| user.id != app.resource.id && user.key().kind != Kind::BackupSchedule);

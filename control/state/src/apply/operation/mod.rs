@@ -318,7 +318,7 @@ impl Change<'_> {
         }
     }
 
-    /// Cancels the restores that copy this project into a new one and can still be undone, because erasing
+    /// Cancels the restores that copy this project into a new one, or an application into another, and can still be undone, because erasing
     /// the project would not erase the copy.
     pub(super) fn cancel_copies_of(&mut self, project: ProjectId) {
         let source = Subject::Project(project);
@@ -326,7 +326,10 @@ impl Change<'_> {
             let is_copy = operation.work.recreates()
                 && operation.work.project().is_none()
                 && !operation.created.contains(&source);
-            if is_copy && operation.work.subject() == source && !operation.is_published {
+            let is_elsewhere =
+                |created: &Subject| self.state.project_of(*created).is_some_and(|other| other != project);
+            let is_move = operation.work.recreates() && operation.created.iter().any(is_elsewhere);
+            if (is_copy || is_move) && operation.work.subject() == source && !operation.is_published {
                 self.store_operation(Operation {
                     phase: OperationPhase::Cancelled,
                     ..Operation::clone(&operation)

@@ -56,7 +56,7 @@ names! { command_name, COMMANDS, Command:
     RegisterImage FillImage ChangeImage RetireImage ChangeDirectory ChangeLogins
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant Activate SwitchData
     CreateArchive DeleteArchive StepApp RunTask CancelTask NoteLogins ServeShare GrowShare MoveRouterAddress EndSession SetTotp
-    Rename
+    Rename HandOverApp
     UseSecondFactor SealSecrets ReplaceAuthority StepDatabase ChangeOperation
 }
 

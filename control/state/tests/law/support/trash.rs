@@ -1,5 +1,6 @@
 //! Script commands: `trash KIND NAME`, `restore KIND NAME name=OTHER`, `purge KIND NAME`, `protect KIND NAME`,
-//! `activate KIND NAME`, `give-name KIND NAME name=OTHER`, `switch KIND NAME with=OTHER firmware=yes`.
+//! `activate KIND NAME`, `give-name KIND NAME name=OTHER`,
+//! `hand-over APP SUCCESSOR basis=N`, `switch KIND NAME with=OTHER firmware=yes`.
 
 use scp_model::{
     Command, Kind, ProjectId, ResourceKey, Subject, VmId, command::*, resource::trash::PurgeReason,
@@ -42,6 +43,18 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
                 _ => subject(world, line),
             };
             Command::Rename(Rename { subject, name: words::name(line.setting("name").expect("name=…")) })
+        }
+        "hand-over" => {
+            let app = resources::id(world, Kind::App, line.subject(0));
+            let successor = resources::id(world, Kind::App, line.subject(1));
+            let present = world.state.app(app).map_or(0, |app| world.state.move_basis(app));
+            Command::HandOverApp(Box::new(HandOverApp {
+                app,
+                successor,
+                basis: line.number("basis").unwrap_or(present),
+                power: scp_model::unit::sandbox::Power::Running,
+                certificates: Default::default(),
+            }))
         }
         "retention" => {
             let project = ProjectId::from_u128(world.number("project", line.subject(0)));

@@ -14,7 +14,7 @@ use scp_client::{
         Durability, Reference, Resource, ResourceKind, Volume,
     },
 };
-use scp_formats::push::{Binding, CertificateSource, Owner, ShareStep, WantedDatabase, is_default_user};
+use scp_formats::push::{Binding, CertificateSource, Owner, ShareStep, WantedDatabase};
 use scp_model::{database::Engine, site::Route, texts as terms};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -417,7 +417,7 @@ fn default_owner(
         (None, None) | (Some(_), _) => return None,
     };
 
-    if !is_default_user(user, owner.name) {
+    if !owner.is_default_user(user) {
         return None;
     }
 
@@ -584,7 +584,7 @@ pub async fn provide_certificate(
         let query =
             v1::ListQuery { project: project.map(|project| project.id.clone()), ..v1::ListQuery::default() };
         let all: Vec<Resource<Certificate>> = collect(query, |query| client.list_resources(query)).await?;
-        let existing = all.into_iter().find(|certificate| certificate.spec.host == name);
+        let existing = all.into_iter().find(|certificate| certificate.spec.is_for(name));
         match CertificateSource::of(
             name,
             existing.as_ref().map(|existing| &existing.spec),

@@ -5,7 +5,7 @@
 mod published;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
@@ -77,11 +77,11 @@ pub fn is_same(a: &State, b: &State) -> bool {
 /// The names for which the router has certificates from the city's CA.
 pub fn certified_names(state: &State) -> Vec<String> {
     let hosts: BTreeSet<&String> = state.derived.resources.hosts.iter().map(|(host, ..)| host).collect();
-    let lacks_one = |host: &&String| {
-        state.certificate_of(host).is_none_or(|(_, certificate)| certificate.issued.is_none())
-    };
-    let wildcard = format!("*.{}", state.app_settings().domain);
-    std::iter::once(wildcard).chain(hosts.into_iter().filter(lacks_one).cloned()).collect()
+    let lacks_one = |host: &&String| state.serving_certificate(host).is_none();
+    let settings = state.app_settings();
+    let former = settings.former_domains.iter().map(|former| &former.domain);
+    let wildcards = std::iter::once(&settings.domain).chain(former).map(|domain| format!("*.{domain}"));
+    wildcards.chain(hosts.into_iter().filter(lacks_one).cloned()).collect()
 }
 
 /// The TCP ports on which the router listens.
@@ -131,6 +131,7 @@ impl Builder<'_> {
         if !site.access.groups.is_empty() {
             self.routing.login_host = Some(format!("{LOGIN_LABEL}.{}", settings.domain));
         }
+        self.routing.redirects.extend(self.state.redirects_of(site));
         self.routing.routes.extend(self.state.routes_of(site).into_iter().map(|route| HttpRoute {
             host: route.host,
             path: route.path,
@@ -391,16 +392,34 @@ impl Builder<'_> {
             key: issued.key.clone(),
         };
 
-        for (_, certificate) in self.state.each::<Certificate>() {
-            if let Some(issued) = &certificate.issued {
-                self.routing.certificates.push(for_host(certificate.host.clone(), issued));
+        // Name each host, and never an upload's wildcard, which may also cover other projects' names.
+        let hosts: BTreeSet<&String> =
+            self.state.derived.resources.hosts.iter().map(|(host, ..)| host).collect();
+        let mut served: BTreeMap<ResourceId, HostCertificate> = BTreeMap::new();
+        for host in hosts {
+            if let Some((resource, Certificate { issued: Some(issued), .. })) =
+                self.state.serving_certificate(host)
+            {
+                served
+                    .entry(resource.id)
+                    .and_modify(|certificate| certificate.hosts.push(host.clone()))
+                    .or_insert_with(|| for_host(host.clone(), issued));
             }
+        }
+        self.routing.certificates.extend(served.into_values());
+
+        for (_, certificate) in self.state.each::<Certificate>() {
             self.routing.challenges.extend(certificate.challenge.clone());
         }
 
         let settings = self.state.app_settings();
         if let Some(wildcard) = &settings.wildcard {
             self.routing.certificates.push(for_host(format!("*.{}", settings.domain), wildcard));
+        }
+        for former in &settings.former_domains {
+            let wildcard =
+                former.wildcard.as_ref().map(|issued| for_host(format!("*.{}", former.domain), issued));
+            self.routing.certificates.extend(wildcard);
         }
     }
 }

@@ -3,7 +3,7 @@ import { may } from "../api/access";
 import { call } from "../api/client";
 import type { Api, App } from "../api/types";
 import { on, option, size } from "../forms/command";
-import { lifecycle, type Place, pathOf } from "../forms/common";
+import { lifecycle, type Place, pathOf, renaming } from "../forms/common";
 import { editing } from "../forms/edit";
 import {
   action,
@@ -20,6 +20,7 @@ import { listField, switchField, textField } from "../forms/settings";
 import { t } from "../i18n";
 import { href } from "../route";
 import { type Access, accessFields, accessOptions, accessRule, accessValues } from "./app/access";
+import { moveToProject } from "./app/move";
 
 export const APPS: Place = { path: "apps", noun: "app" };
 
@@ -154,6 +155,8 @@ export function appActions(app: App) {
     configure(app),
     !isStopped(app) && simple(app, t("Restart"), "restart", { restart: true }),
     !isStopped(app) && simple(app, t("Stop"), "stop", { running: false }),
+    renaming(APPS, app),
+    moveToProject(app),
     ...lifecycle(APPS, app),
   ];
 }

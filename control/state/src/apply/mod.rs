@@ -38,12 +38,14 @@ mod check;
 mod city;
 mod compliance;
 mod database;
+mod hand_over;
 mod image;
 mod network;
 mod node;
 mod operation;
 mod permit;
 mod placement;
+mod rename;
 mod report;
 mod resource;
 mod tenancy;
@@ -295,11 +297,13 @@ fn effect(command: &Command) -> &dyn Effect {
         AllowDatabaseExtension CorrectTime SetDataClass SetLegalBasis RemoveDisk RevokeApiToken ResumeApiToken
         RecordApiTokenUse ApproveJoin SetJoinApproval RevertVm AcceptReplica MoveToTrash
         RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
+        Rename
         Activate CancelTask ServeShare GrowShare MoveRouterAddress EndSession SetTotp UseSecondFactor;
         boxed:
         RequestApproval ChangeVault ReportVault ChangeTarget ReportTarget
         DealSecret SealSecrets ReplaceAuthority StepDatabase ChangeOperation
         RecordAttempt CountersignAudit SwitchData
+        HandOverApp
         RegisterImage FillImage ChangeDirectory ChangeLogins
         InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource
         SetDataRules RecordAccess AddDisk ChangeVm Amend CreateApiToken RequestJoin ChangeEgress

@@ -146,6 +146,8 @@ fn speaker(command: &Command) -> Speaker {
         | Command::MoveToTrash(_)
         | Command::RestoreFromTrash(_)
         | Command::SwitchData(_)
+        | Command::Rename(_)
+        | Command::HandOverApp(_)
         | Command::PurgeFromTrash(_)
         | Command::SetTrashRetention(_)
         | Command::SetProtection(_)

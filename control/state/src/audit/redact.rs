@@ -60,6 +60,14 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
             create.spec.setup.root_password_hash = Some(String::new());
             Some(Command::CreateVm(create))
         }
+        Command::HandOverApp(hand_over) if !hand_over.certificates.is_empty() => {
+            let mut hand_over = hand_over.clone();
+            for issued in hand_over.certificates.values_mut().flat_map(|certificate| &mut certificate.issued)
+            {
+                issued.key.clear();
+            }
+            Some(Command::HandOverApp(hand_over))
+        }
         Command::SwitchData(switch) if switch.firmware.is_some() => {
             let mut switch = switch.clone();
             switch.firmware = Some(Box::default());
@@ -279,9 +287,7 @@ impl Digester {
 
     fn settings(self, settings: &mut AppSettings) {
         settings.outbound_secrets_mut().for_each(|secret| self.text(secret));
-        if let Some(issued) = &mut settings.wildcard {
-            self.text(&mut issued.key);
-        }
+        settings.wildcards_mut().for_each(|issued| self.text(&mut issued.key));
         if let Some(relay) = &mut settings.mail {
             self.url(&mut relay.url);
         }

@@ -160,6 +160,16 @@ pub struct Certificate {
     pub interim: bool,
     /// Why the last ACME order failed.
     pub failure: Option<String>,
+    /// The host names of the project's routes that get this certificate. Each gets the latest upload that covers it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub serves: Vec<String>,
+}
+
+impl Certificate {
+    /// Whether it is this host name's own certificate, or serves it.
+    pub fn is_for(&self, host: &str) -> bool {
+        self.host == host || self.serves.iter().any(|served| served == host)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -197,7 +207,7 @@ impl std::fmt::Debug for CertificateFiles {
 pub struct CertificateCreate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// The host name.
+    /// The host name. With `files` also a wildcard, which stands for one of the project's host names that it covers.
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
@@ -213,6 +223,9 @@ pub struct AppSettings {
     pub checks_logins: bool,
     /// Parent domain of every application's host name.
     pub domain: String,
+    /// Earlier domains, whose host names redirect to the present ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_domains: Vec<String>,
     /// The certificate for the names below `domain`; if absent, the city's CA issues one.
     pub wildcard: Option<IssuedCertificate>,
     pub http_port: u16,
@@ -301,7 +314,11 @@ pub struct AppRuntime {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AppSettingsChange {
+    /// The host names below the present domain then redirect.
     pub domain: Option<String>,
+    /// A former domain whose host names are to stop redirecting.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forget_domain: Option<String>,
     /// Certificate for `*.DOMAIN`; an empty chain removes it.
     pub wildcard: Option<CertificateFiles>,
     pub http_port: Option<u16>,

@@ -80,7 +80,10 @@ fn report_certificates(out: &mut Report<'_>) {
     if old.acme.is_some() && new.acme.is_none() {
         out.add_general(Effect::Interrupts, texts::would_end_renewals());
     }
-    if old.wildcard.is_some() && new.wildcard.is_none() {
+    let is_former = new.former_domains.iter().any(|former| former.domain == old.domain);
+    if is_former {
+        out.add_general(Effect::Changes, texts::would_need_new_urls());
+    } else if old.wildcard.is_some() && new.wildcard.is_none() {
         out.add_general(Effect::Interrupts, texts::would_use_own_ca(&format!("*.{}", old.domain)));
     }
     if old.domain != new.domain {
@@ -91,12 +94,17 @@ fn report_certificates(out: &mut Report<'_>) {
         }
     }
 
-    for row in specs::<Certificate>(before, after).into_iter().filter(|row| row.new.is_none()) {
-        if let Some(old) = row.old.filter(|old| old.issued.is_some())
-            && after.certificate_of(&old.host).is_none()
-        {
+    for row in specs::<Certificate>(before, after) {
+        let Some(old) = row.old.filter(|old| old.issued.is_some()) else { continue };
+        let Some((resource, _)) = before.certificate_of(&old.host) else { continue };
+
+        let mut hosts = before.hosts_served_by(resource);
+        if after.certificate_of(&old.host).is_none() {
+            hosts.insert(&old.host);
+        }
+        for host in hosts.into_iter().filter(|host| after.serving_certificate(host).is_none()) {
             let certificate = out.resource(Kind::Certificate, row.id);
-            out.add(Effect::Interrupts, &certificate, texts::would_use_own_ca(&old.host));
+            out.add(Effect::Interrupts, &certificate, texts::would_use_own_ca(&host));
         }
     }
 }

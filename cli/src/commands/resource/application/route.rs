@@ -102,10 +102,9 @@ async fn list(found: &Application, app: &App) -> Result<()> {
     let further =
         found.spec.service_routes.iter().map(|further| (&further.route, Some(further.target.as_str())));
     let routes = own.chain(further).map(|(route, to)| {
-        let certificate = all
-            .iter()
-            .map(|certificate| &certificate.spec)
-            .find(|spec| spec.host == certificate::host(route));
+        let host = certificate::host(route);
+        let candidates = all.iter().map(|certificate| &certificate.spec).filter(|spec| spec.is_for(&host));
+        let certificate = candidates.max_by_key(|spec| spec.serves.contains(&host));
         Route { route, to, certificate }
     });
 

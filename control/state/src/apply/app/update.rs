@@ -136,7 +136,7 @@ impl State {
             || live.shares().any(|id| self.is_open_to_others(app, ResourceKey { kind: Kind::Volume, id }))
     }
 
-    fn is_open_to_others(&self, app: AppRecord<'_>, store: ResourceKey) -> bool {
+    pub(in crate::apply) fn is_open_to_others(&self, app: AppRecord<'_>, store: ResourceKey) -> bool {
         let has_other_user = self
             .users_of(store)
             .any(|user| user.id != app.resource.id && user.key().kind != Kind::BackupSchedule);
@@ -153,7 +153,7 @@ impl State {
     fn is_named_by_other_app(&self, app: AppRecord<'_>, store: ResourceKey) -> bool {
         let Some(resource) = self.resources.get(&store) else { return false };
         let Some(database) = Database::of(&resource.spec) else { return false };
-        let mut hosts = vec![self.database_name(resource), format!("{}.db", resource.name)];
+        let mut hosts = self.database_hosts(resource);
         hosts.extend(database.addresses.iter().map(ToString::to_string));
 
         let names_database = |template: &Template| hosts.iter().any(|host| names_host(template, host));

@@ -1,5 +1,6 @@
 //! Serves the requests of a [sandboxed job](scp_workflow::job::sandboxed). A malicious dump can take over the
-//! database client, so the job gets only its own file and its own database or share.
+//! database client, so the job gets only its own file and its own database or share, or
+//! what its project may reach.
 
 use std::{io, sync::OnceLock};
 
@@ -32,7 +33,7 @@ use tokio::{
 };
 use tokio_util::io::ReaderStream;
 
-use super::{files, queue::take_slot};
+use super::{files, outside, queue::take_slot};
 use crate::admission::import::watched;
 
 const ASK_BYTES_MAX: u64 = 64 << 10;
@@ -41,7 +42,7 @@ const CONNECTIONS_MAX: usize = 16;
 
 type Connection = BufReader<Box<dyn Duplex>>;
 
-enum Input {
+pub(crate) enum Input {
     Stored(Box<Image>),
     /// The length and stream of an HTTP request's body, which can be read only once, from its start.
     Uploaded(u64, Mutex<Option<ByteStream>>),
@@ -87,7 +88,7 @@ fn no_room(problem: Problem) -> Error {
 pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Result<Outcome> {
     // Skip the job if an earlier attempt has already stored its output. An operation writes at most one file.
     if let Some(id) = run.record().and_then(|record| record.files().next())
-        && !job.has_input()
+        && job.has_output()
     {
         return Ok(Outcome { file: Some(id.to_string()), ..Outcome::default() });
     }
@@ -115,7 +116,12 @@ pub async fn unpack(
 }
 
 /// Runs a job. Its output is stored in `project`.
-async fn execute(run: &Run, project: Option<ProjectId>, job: Job, input: Option<Input>) -> Result<Outcome> {
+pub(crate) async fn execute(
+    run: &Run,
+    project: Option<ProjectId>,
+    job: Job,
+    input: Option<Input>,
+) -> Result<Outcome> {
     let shared = &run.call.server.shared;
     let mut call = run.step();
     let _slot =
@@ -155,10 +161,10 @@ async fn execute(run: &Run, project: Option<ProjectId>, job: Job, input: Option<
 
     let outcome = served.outcome.into_inner().ok_or_else(|| failed("it ended without a result"))?;
     let Some((id, command)) = served.output.get().zip(served.stored.get()) else {
-        return if served.job.has_input() {
-            Ok(Outcome { file: None, ..outcome })
-        } else {
+        return if served.job.has_output() {
             Err(failed("it wrote no file"))
+        } else {
+            Ok(Outcome { file: None, ..outcome })
         };
     };
 
@@ -219,7 +225,7 @@ impl Served<'_> {
         match serde_json::from_str(&line).map_err(failed)? {
             Ask::Input(offset) => return self.send_input(connection, offset).await,
             Ask::Output => return self.store_output(connection).await,
-            Ask::Database => return self.connect(connection).await,
+            Ask::Tunnel => return self.connect(connection).await,
             Ask::Order => {
                 reply = json!(JobParameters {
                     job: self.job.clone(),
@@ -280,7 +286,7 @@ impl Served<'_> {
         let live = self.run.live.clone();
         let no_output = || failed("it has no output");
         let project = self.project.ok_or_else(no_output)?;
-        if self.job.has_input() {
+        if !self.job.has_output() {
             return Err(no_output());
         }
         // A job writes at most one file.
@@ -299,6 +305,10 @@ impl Served<'_> {
     }
 
     async fn connect(&self, mut connection: Connection) -> Result<()> {
+        if let (Job::Source(job), Some(project)) = (&self.job, self.project) {
+            return outside::serve(&self.call.state, project, job, connection).await;
+        }
+
         let key = self.database.ok_or_else(|| failed("it has no database"))?;
 
         // Commit a progress update to check that this runner has not been replaced. A replaced runner's job

@@ -26,6 +26,7 @@ pub mod files;
 mod host;
 pub mod job;
 pub mod kinds;
+mod outside;
 mod pull;
 mod queue;
 pub mod restore;

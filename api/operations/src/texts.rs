@@ -14,6 +14,19 @@ scp_model::catalogue! {
     return_takes_too_long(name) = "the restore of the databases of app {name} takes too long, so it keeps its present data";
     returns_to_restore_point(name, release, time) = "Application {name} returns to release {release} as it was at {time}, without all that was written since";
 
+    source_server_unreachable(server) = "the city cannot connect to {server}";
+    source_host_unknown(host) = "the server finds no IPv4 address of {host}";
+    check_name_or_build_domains() = "Check the name. Behind an outbound proxy, an administrator can add it to the build domains";
+    rules_forbid_source(server) = "the project's network rules forbid connections to {server}";
+    administrator_can_open_source() = "An administrator can allow them";
+    source_not_read_in_time(seconds) = "the git server or registry has not finished within {seconds} s";
+    not_a_branch() = "is not the name of a branch";
+    not_a_path_in_repository() = "is not a path within the repository";
+    not_a_deploy_key() = "is not a private key as ssh-keygen writes it";
+    not_a_host_key() = "is not a public key as ssh-keyscan prints it";
+    not_only_certificates() = "must hold only certificates in PEM, of 16 KiB at most";
+    not_a_short_line() = "must be one line of 2 KiB at most";
+
     rehearsal_begins(name) = "The push is rehearsed on a quiet copy of {name}";
     nothing_to_rehearse_on(name) = "{name} has no live release to copy, so the push is not rehearsed";
     rehearsal_lacks_copy(title) = "{title} cannot be copied for the rehearsal yet";

@@ -71,9 +71,15 @@ impl<T: Translation + Default> Api<T> {
         self.routes(Door::City).merge(countersign::route(server))
     }
 
-    /// Runs the operations that the state assigns to this node, until `stop` is cancelled.
+    /// Runs the operations that the state assigns to this node, and watches the applications' sources, until `stop` is cancelled.
     pub fn run_operations(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<T> {
-        scp_operations::run_assigned(Server { shared: self.shared.clone(), door: Door::Local }, stop)
+        let server = Server { shared: self.shared.clone(), door: Door::Local };
+        async move {
+            tokio::select! {
+                () = scp_operations::run_assigned(server.clone(), stop) => {}
+                () = routes::resource::app::source::watch_sources(server) => {}
+            }
+        }
     }
 
     /// Returns the handler for the application router's login requests for staff-only sites.

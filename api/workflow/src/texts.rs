@@ -10,6 +10,22 @@ scp_model::catalogue! {
 
     confirm_or_roll_back_first() = "cannot change while only its administrator sees the application. Roll that release back, or confirm it";
 
+    server_cannot_start_program(program) = "this server cannot start {program}";
+    install_on_each_server() = "As root on each server";
+    git_url_forms() = "write https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH, without a token or password";
+    repository_cannot_be_read(url) = "the repository {url} cannot be read";
+    repository_has_no_branch(url, branch) = "the repository {url} has no branch {branch}";
+    commit_has_no_directory(path) = "the commit has no directory {path}";
+    name_branch_or_path() = "Name one that exists";
+    path_is_outside_repository(path) = "{path} is a submodule or a file of Git LFS, which the city does not fetch";
+    push_working_tree() = "Commit its files to the repository itself, or push a complete working tree from your computer";
+    host_key_has_changed() = "The server's key is not the pinned one. If its administrator confirms the new key, give that";
+    give_deploy_key() = "Give a private key without a passphrase that may read the repository";
+    give_git_token() = "Give a token that may read the repository";
+    give_git_authority() = "If a private CA has signed the server's certificate, give that CA";
+    check_git_url() = "Check the URL, and whether the login may read the repository";
+    image_cannot_be_checked(image) = "the registry does not tell which version {image} has";
+
     only_servers_rehearse() = "only the servers can rehearse a push, and they cannot run this one";
     push_without_rehearsal() = "push without --rehearse";
     rehearsal_has_failed(name) = "the rehearsal on a copy has failed, and {name} is unchanged";

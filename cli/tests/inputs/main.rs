@@ -293,6 +293,14 @@ fn a_push_is_rehearsed_on_a_copy_that_leaves_nothing() {
     }
 }
 
+/// Runs only with the slow tests.
+#[test]
+fn a_push_from_git_is_followed_and_a_bad_commit_is_tried_once() {
+    if is_slow() {
+        play(&Options { count: 2, libvirt: true }, &["sources"]);
+    }
+}
+
 #[test]
 fn every_listed_point_can_be_restored() {
     play(&Options { count: 1, libvirt: true }, &["places"]);

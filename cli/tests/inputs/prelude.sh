@@ -119,3 +119,4 @@ within() {
 . "$HERE/failed-updates.sh"
 . "$HERE/admin-only.sh"
 . "$HERE/rehearsal.sh"
+. "$HERE/sources.sh"

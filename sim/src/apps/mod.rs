@@ -79,6 +79,7 @@ impl Applications {
                 publication: None,
                 logins: Logins::default(),
                 admin_only: None,
+                source: Box::default(),
             }));
         }
 
@@ -132,6 +133,7 @@ impl Applications {
             persistence: None,
             region: Default::default(),
             accepts_worse: false,
+            commit: None,
         }
     }
 

@@ -165,6 +165,8 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Runtimes, "dbconfig-sqlite3", "lets glewlwyd be installed without a database server"),
     (Step::Runtimes, "default-jdk-headless", "the Java runtime, and compiles the servlets of tests"),
     (Step::Runtimes, "docker-registry", "a registry of OCI images for tests"),
+    (Step::Runtimes, "dropbear-bin", "the SSH server of a git repository in tests"),
+    (Step::Runtimes, "git", "fetches applications, and serves them in tests"),
     (Step::Runtimes, "glewlwyd", "an OpenID provider for tests"),
     (Step::Runtimes, "jq", "reads scpctl's JSON in the scripts of third-party applications"),
     (Step::Runtimes, "ldap-utils", "changes the LDAP directory of tests"),

@@ -73,6 +73,13 @@ routes! {
     revert_app(name: &str = ID_OR_NAME): post "/v1/apps/{name}/revert", query: OneQuery, body: AppRevert
         => 202: Operation, fn revert_app(&body);
 
+    /// Fetch the newest commit of a git branch into a file. The operation's result has `file` and `commit`.
+    start_checkout(): post "/v1/checkouts", body: CheckoutCreate => 202: Operation, fn start_checkout(&body);
+
+    /// Check now whether the application's branch or its images' tags have a newer version.
+    check_app_source(name: &str = ID_OR_NAME): post "/v1/apps/{name}/source/check", query: OneQuery
+        => 200: AppSource, fn check_app_source(project);
+
     /// Create a link to a release that only its administrator sees. The city stores only a hash of its token.
     create_admin_link(name: &str = ID_OR_NAME): post "/v1/apps/{name}/admin-link", query: OneQuery
         => 201: AppAdminLink, fn create_admin_link(project);

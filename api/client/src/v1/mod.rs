@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
-    app::{capacity::*, catalog::*, login::*, package::*, services::*, *},
+    app::{capacity::*, catalog::*, login::*, package::*, services::*, source::*, *},
     backup::{files::*, points::*, recovery::*, restore::*, schedule::*, target::*, vault::*},
     batch::*,
     city::{

@@ -8,6 +8,7 @@ pub mod network;
 pub mod resource;
 pub mod revert;
 pub mod rollback;
+pub mod source;
 pub mod vm;
 
 use scp_api_core::{

@@ -7,7 +7,7 @@ use scp_api_core::{
 };
 use scp_client::v1::Problem;
 use scp_model::{
-    Kind, ProjectId, ResourceId, VmId,
+    Actor, Kind, ProjectId, ResourceId, VmId,
     site::{BALANCER_PORTS, Front, LoadBalancer},
 };
 use scp_state::State;
@@ -19,11 +19,13 @@ pub struct Lookup<'a> {
     /// The resource that the request changes; `None` if it creates one.
     pub changed: Option<ResourceId>,
     pub is_dry_run: bool,
+    /// Who asks, for a setting that later acts on their behalf.
+    pub actor: Option<Actor>,
 }
 
 impl<'a> Lookup<'a> {
     pub fn new(state: &'a State, project: Option<ProjectId>) -> Self {
-        Self { state, project, changed: None, is_dry_run: false }
+        Self { state, project, changed: None, is_dry_run: false, actor: None }
     }
 
     /// What to store for a secret that the request gives. A dry run adds a mark, so that it never confirms a guess as "no change".

@@ -92,7 +92,8 @@ fn choose(
 /// Whether only restarts and repeated pushes, with whatever options, lie between two templates.
 fn is_repetition(state: &State, then: &Template, now: &Template) -> bool {
     let Template { package, restarts, accepts_worse, .. } = *now;
-    let mut repeated = Template { package, restarts, accepts_worse, ..then.clone() };
+    let mut repeated =
+        Template { package, restarts, accepts_worse, commit: now.commit.clone(), ..then.clone() };
     if let (Some(repeated), Some(now)) = (&mut repeated.persistence, &now.persistence) {
         repeated.conflicts = now.conflicts;
         repeated.choices.clone_from(&now.choices);
@@ -101,8 +102,8 @@ fn is_repetition(state: &State, then: &Template, now: &Template) -> bool {
 }
 
 pub(crate) fn restored(state: &State, now: &Template, release: &Release) -> Template {
-    let Template { package, program, env, origin, mounts, databases, .. } = release.template.clone();
-    let mut template = Template { package, program, env, origin, ..now.clone() };
+    let Template { package, program, env, origin, commit, mounts, databases, .. } = release.template.clone();
+    let mut template = Template { package, program, env, origin, commit, ..now.clone() };
     // A merge undoes the last one only if it has the same number as the merge before that.
     if let (Some(now), Some(then)) = (&mut template.persistence, &release.template.persistence) {
         now.choices.clone_from(&then.choices);

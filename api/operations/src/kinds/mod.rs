@@ -24,7 +24,9 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use self::{
-    app::{push::PushSteps, rehearsal::RehearsedPushSteps, rollback::AppRollbackSteps},
+    app::{
+        checkout::CheckoutSteps, push::PushSteps, rehearsal::RehearsedPushSteps, rollback::AppRollbackSteps,
+    },
     backup::{proof::BackupProofSteps, restore::BackupRestoreSteps},
     city::{node_restart::NodeRestartSteps, recovery::CityRecoverySteps, upgrade::CityUpgradeSteps},
     database::{
@@ -69,6 +71,7 @@ pub(super) fn run<'a>(run: &'a mut Run, work: &'a Workflow) -> BoxFuture<'a, Res
     match work.kind {
         PushSteps::KIND => PushSteps::run(run, work),
         RehearsedPushSteps::KIND => RehearsedPushSteps::run(run, work),
+        CheckoutSteps::KIND => CheckoutSteps::run(run, work),
         AppRollbackSteps::KIND => AppRollbackSteps::run(run, work),
         BackupProofSteps::KIND => BackupProofSteps::run(run, work),
         BackupRestoreSteps::KIND => BackupRestoreSteps::run(run, work),

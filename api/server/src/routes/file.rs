@@ -11,7 +11,7 @@ use scp_model::{
     Command, ImageId,
     command::{Access, DeleteArchive},
     image::Image,
-    operation::{Operation, OperationPhase},
+    operation::{Operation, OperationKind, OperationPhase},
 };
 use scp_operations::{files, view as operation_view};
 
@@ -80,7 +80,10 @@ pub(crate) async fn download_file(
 ) -> Answer {
     let (operation, file) = find(&call, &id)?;
     let offset = query.offset.unwrap_or(0);
-    call.look(Access::DatabaseConnection, operation.work.subject()).await?;
+    // A checkout has no data of the city.
+    if !operation.work.is(OperationKind::Checkout) {
+        call.look(Access::DatabaseConnection, operation.work.subject()).await?;
+    }
     Ok(call.bytes(files::length(file).saturating_sub(offset), files::read(&call, file, offset).await?))
 }
 

@@ -136,6 +136,8 @@ scp_model::catalogue! {
     would_connect(object, data) = "{object} gets access to the existing data in {data}";
     would_end_cron_job(object, job) = "the job {job} of {object} no longer runs";
     would_cancel_task(object, number) = "task {number} of {object} ends without finishing its work";
+    would_fetch_source(name) = "The newest commit for {name} is fetched into a file";
+    would_follow_source(object) = "{object} then gets each newer version in the update window, with your permissions";
     would_open_to_visitors(object) = "{object} then serves all its visitors again, and its mail, cron jobs and workers start";
     would_accept_login(object, name) = "the login with {name} then reaches the live data of {object}. A visitor's wrong password is listed too, so accept only the application's own";
     would_forget_login(object, name) = "{object} can no longer log in to its database with {name}, unless its files state that login";

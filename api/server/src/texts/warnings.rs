@@ -30,6 +30,14 @@ scp_model::catalogue! {
     see_routes_certificates() = "See the routes' certificates";
     order_again() = "Order it again";
     upload_new_one() = "Upload a new one";
+    version_of_branch(id) = "commit {id}";
+    version_of_image(image, id) = "{image} with the digest {id}";
+    app_has_newer_version(name, versions) = "there is a newer version of app {name}: {versions}";
+    push_or_follow() = "Push it again, or let the city deploy newer versions";
+    push_because_window_is_off() = "Push it again, because the city's update window is turned off";
+    app_not_updated(name, version) = "app {name} could not be updated to {version}, which is not tried again";
+    commit_correction() = "Correct that with a new commit, or push the application yourself";
+    app_source_not_read(name) = "the city cannot get newer versions of app {name}";
     app_has_healthy_instances(name, healthy, wanted) = "app {name} has {healthy} of {wanted} healthy instances";
 
     emergency_access_may_from_until(who, what, from, until, reason) = "emergency access: {who} may {what} from {from} until {until}: {reason}";

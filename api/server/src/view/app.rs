@@ -91,6 +91,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         warnings: warnings(state, record),
         package: template.package.to_string(),
         origin: template.origin.as_deref().map(origin),
+        source: super::app_source(state, record),
         published_release: spec.publication.as_ref().map(|publication| publication.release),
         program: program.into(),
         serving: program.serving.clone().map(Into::into),
@@ -270,6 +271,7 @@ fn release(
             .map(|before| changed_parts(state, &before.template, &release.template))
             .unwrap_or_default(),
         digest: package.map(|package| package.content.digest.to_string()).unwrap_or_default(),
+        commit: release.template.commit.clone(),
         created_at: release.created_at.into(),
     }
 }

@@ -7,6 +7,7 @@ mod app;
 pub(crate) mod app_logins;
 mod app_notices;
 mod app_service;
+mod app_source;
 pub(crate) mod approvals;
 pub(crate) mod audit;
 mod audit_changes;
@@ -59,6 +60,7 @@ pub use self::{app::router_addresses, storage::device, tenancy::grants};
 pub(crate) use self::{
     app::{app, app_settings, app_settings_at, last_app, staff_only, task},
     app_service::{app_services, instance_of_services},
+    app_source::{app_source, is_watched},
     event::event,
     federation::countries_in,
     namesakes::{Namesakes, ProjectPaths},

@@ -227,6 +227,7 @@ fn service_warnings_for_city(state: &State, seen: &Seen, out: &mut Warnings) {
 fn service_warnings(state: &State, seen: &Seen, names: Naming<'_>, out: &mut Warnings) {
     databases::warn(state, names, out);
     app_notices::warn(state, names, out);
+    super::app_source::warn(state, names, out);
     super::services::warn(state, &seen.services, names, out);
     super::alerts::warn(state, seen, names, out);
 }

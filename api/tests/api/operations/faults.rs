@@ -182,7 +182,7 @@ impl Baseline {
 
         let complete = run.changes_since(&before);
         let found = [result, "archive operation-file", "cordon", "user export", UNFINISHED];
-        let expected = [count, i32::from(kind.ends_with("export")), 0, 0, 0];
+        let expected = [count, i32::from(kind.ends_with("export") || kind == "checkout"), 0, 0, 0];
         assert_eq!(found.map(|it| added(&complete, it)), expected, "{complete:?}");
 
         if kind == "app_rollback" {

@@ -16,6 +16,7 @@ use scp_workflow::{
     job::{
         Checkpoint, Job, Outcome,
         sandboxed::{Ask, JobParameters},
+        source::NewestVersion,
     },
 };
 use serde::de::DeserializeOwned;
@@ -25,6 +26,8 @@ use super::backups::FakeRestores;
 use crate::city::{CHEAP, TestCluster};
 
 pub const ROW: &str = "INSERT INTO citizen VALUES ('Ana');\n";
+/// The newest commit of every branch.
+pub const COMMIT: &str = "1111111111111111111111111111111111111111";
 
 #[derive(Debug, Clone)]
 pub struct FakeJobs {
@@ -89,12 +92,16 @@ impl FakeJobs {
         }
         if let Some(login) = job.login() {
             self.passwords.lock().expect("no panic").extend(login.password.clone());
-            socket.open(Ask::Database).await?.read_u8().await.ok()?;
+            socket.open(Ask::Tunnel).await?.read_u8().await.ok()?;
         }
 
+        let mut outcome = Outcome::default();
         match job {
+            Job::Source(_) if !job.has_output() => {
+                outcome.newest = Some(NewestVersion { id: COMMIT.into(), ..NewestVersion::default() });
+            }
             Job::ImportDump(login, load) => self.import(&socket, login.id, load).await?,
-            Job::ExportDump(_) => {
+            Job::ExportDump(_) | Job::Source(_) => {
                 socket.open(Ask::Output).await?.write_all(self.dump.as_bytes()).await.ok()?
             }
             // Do not count a repeated unpack as a second load, because tar would just overwrite the same files.
@@ -102,7 +109,7 @@ impl FakeJobs {
             Job::UnpackShare(id) => self.loaded.lock().expect("no panic").push(id),
         }
 
-        socket.request(Ask::End(Ok(Outcome::default()), Default::default())).await
+        socket.request(Ask::End(Ok(outcome), Default::default())).await
     }
 
     /// Simulates a PostgreSQL import, including its checkpoints. If the runner loses those checkpoints, the dump is loaded twice.

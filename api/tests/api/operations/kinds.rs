@@ -59,6 +59,7 @@ pub fn case_of(kind: OperationKind) -> Kind {
     match kind {
         OperationKind::Push => ("push", "release", 1),
         OperationKind::RehearsedPush => ("rehearsed_push", "release", 1),
+        OperationKind::Checkout => ("checkout", "archive", 1),
         OperationKind::AppRollback => ("app_rollback", "release 2", 1),
         OperationKind::BackupRestore => ("backup_restore", "VM result", 1),
         OperationKind::BackupProof => ("backup_proof", "volume", 0),
@@ -293,6 +294,7 @@ impl Request {
                 let push = json!({ "name": "shop", "rehearse": true, "change": change });
                 Self { kind: "rehearsed_push", ..to("/v1/operations", json!({ "push": push })) }
             }
+            "checkout" => to("/v1/checkouts", json!({ "git": { "url": "https://git.example/result.git" } })),
             "app_rollback" => to("/v1/apps/shop/revert", json!({})),
             "dump_import" => {
                 workflow(json!({ "into": login(), "dump": { "file": upload(city, ROW).await } }))

@@ -17,6 +17,7 @@ mod quiet;
 mod rehearsals;
 mod restores;
 mod saved_points;
+mod sources;
 mod upgrades;
 
 use std::time::Duration;

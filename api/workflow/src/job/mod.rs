@@ -1,6 +1,7 @@
 //! Jobs: the blocking steps of a workflow, which run programs on a tenant's data.
 
 pub mod sandboxed;
+pub mod source;
 pub mod unpack;
 
 use std::{
@@ -28,6 +29,7 @@ pub enum Job {
     ExportDump(Login),
     /// Unpack an archive into the share with this ID.
     UnpackShare(String),
+    Source(Box<source::SourceJob>),
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -46,6 +48,8 @@ pub struct Outcome {
     /// The job has imported nothing, because the database should get these extensions first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub needed_extensions: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub newest: Option<source::NewestVersion>,
 }
 
 pub trait Input: Read + Seek + Send {}
@@ -54,7 +58,7 @@ impl<T: Read + Seek + Send> Input for T {}
 
 /// The resources that a job can access.
 pub trait Context: Sync {
-    /// The port of 127.0.0.1 that leads to the job's database.
+    /// The port of 127.0.0.1 that leads to the job's database, or to its source.
     fn port(&self) -> u16;
     /// Opens the input at its start.
     fn input(&self) -> io::Result<Box<dyn Input>>;
@@ -87,15 +91,24 @@ impl Job {
     pub fn login(&self) -> Option<&Login> {
         match self {
             Self::ImportDump(login, _) | Self::ExportDump(login) => Some(login),
-            Self::UnpackShare(_) => None,
+            Self::UnpackShare(_) | Self::Source(_) => None,
         }
     }
 
-    /// Whether the job reads an input file. A job without one exports data from the city.
+    /// Whether the job reads an input file.
     pub fn has_input(&self) -> bool {
         match self {
             Self::ImportDump(..) | Self::UnpackShare(_) => true,
-            Self::ExportDump(_) => false,
+            Self::ExportDump(_) | Self::Source(_) => false,
+        }
+    }
+
+    /// Whether the job writes a file.
+    pub fn has_output(&self) -> bool {
+        match self {
+            Self::ImportDump(..) | Self::UnpackShare(_) => false,
+            Self::ExportDump(_) => true,
+            Self::Source(job) => matches!(**job, source::SourceJob::Archive { .. }),
         }
     }
 
@@ -109,6 +122,7 @@ impl Job {
             Self::ImportDump(login, load) => load.run(&Target::new(login, context)),
             Self::ExportDump(login) => dump::write(&Target::new(login, context)).map(|()| Outcome::default()),
             Self::UnpackShare(_) => unpack::run(context),
+            Self::Source(job) => job.run(context),
         }
     }
 }

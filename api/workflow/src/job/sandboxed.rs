@@ -37,8 +37,8 @@ pub enum Ask {
     Input(u64),
     /// The job sends its output.
     Output,
-    /// The runner turns this connection into a tunnel to the database's primary.
-    Database,
+    /// The runner turns this connection into a tunnel to the database's primary, or to the job's [source](super::source).
+    Tunnel,
     /// Saves a checkpoint. The runner acknowledges this request, `Say` and `End` with JSON `null`.
     Save(Checkpoint),
     Say(String),
@@ -102,7 +102,7 @@ pub fn main() -> io::Result<()> {
 async fn forward(listener: TcpListener) -> io::Result<()> {
     loop {
         let (mut client, _) = listener.accept().await?;
-        let runner = open(&Ask::Database)?;
+        let runner = open(&Ask::Tunnel)?;
         client.set_nodelay(true)?;
         runner.set_nonblocking(true)?;
         let mut runner = tokio::net::UnixStream::from_std(runner)?;

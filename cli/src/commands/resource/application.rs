@@ -17,6 +17,7 @@ mod runtime;
 mod services;
 mod settings;
 mod shown;
+mod source;
 mod tasks;
 mod transfer;
 
@@ -45,7 +46,7 @@ type Application = Resource<v1::App>;
 #[derive(Debug, clap::Subcommand)]
 #[command(verbatim_doc_comment)]
 pub enum Command {
-    /// Create an application from a directory or an archive, or roll out a new release of it
+    /// Create an application from a directory, an archive or a git repository, or roll out a new release of it
     #[command(visible_alias = "deploy")]
     Push(Box<push::Args>),
     /// Find what a package needs, and recommend PaaS or VMs; it needs no city, and runs none of the code
@@ -85,6 +86,9 @@ pub enum Command {
     /// The logins with which it reaches its databases
     #[command(subcommand)]
     Login(login::Command),
+    /// The git branch and the images that the city watches for it
+    #[command(subcommand)]
+    Source(source::Command),
     /// Its releases, the oldest first
     Releases(Named),
     /// Save the package of a release to a file
@@ -144,6 +148,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Persistent(command) => persistent::run(command, app).await,
         Command::Env(args) => env::run(args, app).await,
         Command::Login(command) => login::run(command, app).await,
+        Command::Source(command) => source::run(command, app).await,
         Command::Releases(Named { name }) => {
             app.out.data(&find(name, app).await?.spec.releases, |all| shown::releases(all))
         }

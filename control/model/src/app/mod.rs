@@ -16,6 +16,7 @@
 //! | [`service`] | the containers or workers within one instance |
 //! | [`serving`] | which of its files are not served |
 //! | [`settings`] | what an administrator sets once for the city |
+//! | [`source`] | the git branch and the images' tags that the city watches |
 //! | [`update`] | the restore point of an update, and what follows its failure |
 
 pub mod admin_only;
@@ -29,6 +30,7 @@ pub mod pull;
 pub mod service;
 pub mod serving;
 pub mod settings;
+pub mod source;
 pub mod status;
 pub mod update;
 
@@ -93,6 +95,8 @@ pub struct App {
     /// The last package that was pushed for its administrator alone, until it is confirmed.
     #[serde(default, with = "Since::<5>")]
     pub admin_only: Option<Box<admin_only::AdminOnly>>,
+    #[serde(default, with = "Since::<5>")]
+    pub source: Box<source::AppSource>,
 }
 
 impl App {
@@ -109,6 +113,7 @@ impl App {
             publication: None,
             logins: logins::Logins::default(),
             admin_only: None,
+            source: Box::default(),
         }
     }
 }
@@ -154,6 +159,9 @@ pub struct Template {
     /// The release gets requests even if its pages answer worse than its [predecessor's](baseline).
     #[serde(default, with = "Since::<5>")]
     pub accepts_worse: bool,
+    /// The git commit from which the package was made.
+    #[serde(default, with = "Since::<5>")]
+    pub commit: Option<String>,
 }
 
 impl Template {
@@ -172,6 +180,7 @@ impl Template {
             persistence: None,
             region: RegionSettings::default(),
             accepts_worse: false,
+            commit: None,
         }
     }
 

@@ -202,7 +202,9 @@ impl HasSecrets for AppStatus {
 impl HasSecrets for Spec {
     fn secrets(&self) -> Vec<&[u8]> {
         match self {
-            Self::App(app) => [app.template.secrets(), app.logins.secrets()].concat(),
+            Self::App(app) => {
+                [app.template.secrets(), app.logins.secrets(), app.source.git.secrets()].concat()
+            }
             Self::Certificate(certificate) => {
                 certificate.issued.iter().map(|issued| issued.key.as_bytes()).collect()
             }
@@ -234,6 +236,7 @@ impl HasSecrets for Spec {
             Self::App(app) => {
                 app.template.replace_secrets(replace);
                 app.logins.replace_secrets(replace);
+                app.source.git.replace_secrets(replace);
             }
             Self::Certificate(certificate) => {
                 certificate.issued.iter_mut().for_each(|issued| issued.key.replace_secrets(replace))

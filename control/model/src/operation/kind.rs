@@ -72,6 +72,8 @@ operation_kinds! {
     Push = "push", FOURTH, Request, Unprotected;
     /// A push that is [rehearsed](super::Operation::is_rehearsing) on a temporary copy of its application first.
     RehearsedPush = "rehearsed_push", FIFTH, Request, Unprotected;
+    /// Fetches a commit of a git repository into an archive.
+    Checkout = "checkout", FIFTH, Request, Unprotected;
     /// Returns a persistent application to an earlier release, with its files and databases.
     AppRollback = "app_rollback", FOURTH, Request, Unprotected;
 

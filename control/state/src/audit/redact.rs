@@ -245,6 +245,11 @@ impl Digester {
     fn app(self, app: &mut App) {
         app.template.env.values_mut().for_each(|value| self.text(value));
         app.template.databases.values_mut().for_each(|binding| self.text(&mut binding.password));
+        if let Some(git) = &mut app.source.git {
+            for secret in [&mut git.token, &mut git.deploy_key, &mut git.compose_options] {
+                self.text(secret);
+            }
+        }
 
         let stated = app.template.databases.values_mut().filter_map(|binding| binding.logins.as_mut());
         for all in stated.chain([&mut app.logins]) {

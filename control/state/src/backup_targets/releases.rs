@@ -156,12 +156,12 @@ impl State {
     /// application keeps its size, shares and databases.
     pub fn template_for_return(&self, app: ResourceId, number: u64) -> Option<Template> {
         let app = self.app(app)?;
-        let Template { package, program, env, origin, .. } =
+        let Template { package, program, env, origin, commit, .. } =
             app.status.releases.get(&number)?.template.clone();
         let live = app.status.live.and_then(|live| app.status.releases.get(&live));
         let current = live.map_or(&app.spec.template, |release| &release.template);
 
-        let template = Template { package, program, env, origin, ..current.clone() };
+        let template = Template { package, program, env, origin, commit, ..current.clone() };
         (live.is_none() || template != *current).then_some(template)
     }
 }

@@ -106,6 +106,7 @@ fn a_snapshot_of_version_5_is_read() {
     assert!(state.storage.volumes.values().any(|volume| volume.replaced.is_some()));
     assert!(state.resources.values().any(|resource| !resource.past_tenures.is_empty()));
     assert!(state.apps().any(|app| app.spec.admin_only.is_some()));
+    assert!(state.apps().any(|app| app.spec.source.git.is_some()));
     assert!(state.operations.running.values().any(|operation| operation.is_rehearsing()));
 }
 

@@ -170,6 +170,7 @@ impl Furniture {
             publication: None,
             logins: Logins::default(),
             admin_only: None,
+            source: Box::default(),
         };
         self.create("app", HOME, Spec::App(app));
     }

@@ -6,6 +6,7 @@ pub(super) mod login;
 pub(super) mod package;
 mod program;
 pub(super) mod services;
+pub(super) mod source;
 
 use std::collections::BTreeMap;
 
@@ -14,8 +15,8 @@ use utoipa::{IntoParams, ToSchema};
 
 pub use self::program::{AppClosedPath, AppProgram, AppServing, ProgramError};
 use super::{
-    AppLogins, AppOrigin, AppOriginSet, AppServiceStatus, BindingLogin, Reference, StaffOnly, StatedLogin,
-    Time,
+    AppLogins, AppOrigin, AppOriginSet, AppServiceStatus, AppSource, AppSourceChange, BindingLogin,
+    Reference, StaffOnly, StatedLogin, Time,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -66,6 +67,9 @@ pub struct App {
     pub package: String,
     /// Present if the package was installed from another city.
     pub origin: Option<AppOrigin>,
+    /// Present if the application has a git repository, or the images of a Compose file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<Box<AppSource>>,
     /// The release that is in the catalog.
     pub published_release: Option<u64>,
     pub program: AppProgram,
@@ -197,6 +201,9 @@ pub struct AppRelease {
     pub changes: Vec<String>,
     /// The SHA-256 of the release's package.
     pub digest: String,
+    /// The git commit from which the package was made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
     pub created_at: Time,
 }
 
@@ -299,6 +306,9 @@ pub struct AppChange {
     pub package: Option<String>,
     /// Origin of the package. Setting another package without an origin removes it.
     pub origin: Option<AppOriginSet>,
+    /// With `package`: the git commit from which it was made.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
     pub program: Option<AppProgram>,
     /// Send `{}` to deny private files.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -362,6 +372,8 @@ pub struct AppChange {
     pub min_instances: Option<u8>,
     pub max_instances: Option<u8>,
     pub running: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<Box<AppSourceChange>>,
     /// Routes to add, as `HOST` or `HOST/PATH`.
     pub add_routes: Vec<String>,
     pub remove_routes: Vec<String>,

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::v1::{AppProgram, Reference, StaffOnly, Time};
+use crate::v1::{AppProgram, AppSourceChange, Reference, StaffOnly, Time};
 
 /// The largest archive that `POST /v1/packages` takes.
 pub const STAGED_BYTES_MAX: u64 = 1 << 30;
@@ -251,6 +251,11 @@ pub struct PackageDeploy {
     /// Tries the deployment on a temporary, quiet copy of the application first, and ends if it fails there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearse: bool,
+    /// The git commit from which the archive was made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<Box<AppSourceChange>>,
     /// Further host names, as `HOST` or `HOST/PATH`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<String>,

@@ -1,5 +1,6 @@
 //! Operations on applications.
 
+pub mod checkout;
 pub(crate) mod failed_update;
 pub mod point;
 pub(crate) mod push;

@@ -13,6 +13,7 @@ mod region;
 pub(crate) mod revert;
 mod services;
 pub(super) mod settings;
+pub(crate) mod source;
 pub(super) mod stage;
 
 use std::collections::BTreeSet;
@@ -79,6 +80,7 @@ impl Served for App {
         count_reinstall(lookup.state, &mut app.template, body);
         region::change(lookup.state, &mut app.template, body, invalid);
         admin_only::change(lookup, &mut app, body, invalid);
+        source::change(lookup, self, &mut app, body, invalid);
 
         let is_converted = self.template.persistence.is_none() && app.template.persistence.is_some();
         let scale = if is_converted { Scale { min: 1, max: 1 } } else { self.scale };

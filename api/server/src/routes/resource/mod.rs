@@ -175,6 +175,8 @@ fn applications() -> OpenApiRouter<Server> {
         .routes(route!(revert_app, app::revert::revert_app))
         .routes(route!(create_admin_link, app::admin_only::create_admin_link))
         .routes(route!(confirm_app, app::admin_only::confirm_app))
+        .routes(route!(start_checkout, app::source::start_checkout))
+        .routes(route!(check_app_source, app::source::check_app_source))
         .routes(route!(app_log, app::access::app_log))
         .routes(route!(run_task, app::access::run_task))
         .routes(route!(cancel_task, app::access::cancel_task))
@@ -293,7 +295,7 @@ async fn create<T: Made>(
 
     let id = invalid.id(head.id, ResourceId(call.made_id()));
     let name = invalid.name("name", head.name);
-    let lookup = Lookup::new(&call.state, project);
+    let lookup = Lookup { actor: Some(call.actor()), ..Lookup::new(&call.state, project) };
     let spec = T::asked(&lookup, &body, &mut invalid);
     let labels = labels::changes(&labels, &mut invalid);
     invalid.finish()?;
@@ -357,8 +359,12 @@ async fn change<T: Served>(
         return shown_again::<T>(&call, key);
     }
 
-    let lookup =
-        Lookup { changed: Some(key.id), is_dry_run: call.is_dry_run(), ..Lookup::new(&call.state, project) };
+    let lookup = Lookup {
+        changed: Some(key.id),
+        is_dry_run: call.is_dry_run(),
+        actor: Some(call.actor()),
+        ..Lookup::new(&call.state, project)
+    };
     let before = T::of(&resource.spec).expect("it was looked for among its kind");
     let spec = before.changed(&lookup, &body, &mut invalid);
     invalid.finish()?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Kind, ResourceId, ResourceKey, Subject,
-    app::{App, logins::Logins, status::AppStatus},
+    app::{App, logins::Logins, source::SourceUpdates, status::AppStatus},
     site::Site,
     unit::sandbox::Power,
 };
@@ -90,6 +90,10 @@ fn report_change(out: &mut Report<'_>, app: &Object, old: &App, new: &App) {
     }
     if old.admin_only.is_some() && new.admin_only.is_none() {
         out.add(Effect::LeavesOpen, app, texts::would_open_to_visitors(app));
+    }
+    let follows = |app: &App| matches!(app.source.updates, SourceUpdates::Follow(_));
+    if follows(new) && (!follows(old) || old.source.git != new.source.git) {
+        out.add(Effect::Changes, app, texts::would_follow_source(app));
     }
     for job in old.cron.keys().filter(|job| !new.cron.contains_key(*job)) {
         out.add(Effect::Interrupts, app, texts::would_end_cron_job(app, job));

@@ -115,6 +115,7 @@ fn report_start(out: &mut Report<'_>, work: &Workflow) {
         OperationKind::VmImport | OperationKind::OpenStackServers => {
             out.add_general(Effect::Creates, texts::would_create(&terms::named_virtual_machine(name)));
         }
+        OperationKind::Checkout => out.add_general(Effect::Creates, texts::would_fetch_source(name)),
         OperationKind::DumpExport
         | OperationKind::ProjectExport
         | OperationKind::ExportDownload

@@ -24,6 +24,7 @@ use super::{
     super::{database::dumps, find_if_any, staff::StaffOptions},
     Application, compose, kept_data, pull, rollout,
     services::{self, BindOptions, DatabaseOptions},
+    source,
 };
 use crate::{
     app::App,
@@ -39,12 +40,14 @@ const BAR_FROM_BYTES: u64 = 32 << 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A directory, ZIP, tar, WAR, JAR, OCI image archive or Compose file [default: the working directory]
+    /// A directory, ZIP, tar, WAR, JAR, OCI image archive, Compose file, or a git repository's URL [default: the working directory]
     path: Option<PathBuf>,
     #[command(flatten)]
     pull: pull::Options,
     #[command(flatten)]
     compose: compose::Options,
+    #[command(flatten)]
+    source: source::PushOptions,
     /// Name of the application [default: from scp.toml, manifest.yml or the package's file name]
     #[arg(long)]
     name: Option<Name>,
@@ -297,8 +300,9 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     };
     let mut request = args.request();
     let _package = args.pull.apply(&mut request, app.out)?;
+    let source = Box::pin(args.source.fetch(&mut request, app)).await?;
 
-    let prepared = scp_formats::prepare(&request)?;
+    let prepared = source.named(scp_formats::prepare(&request)?);
     let name = prepared.stated.name.as_ref().or(prepared.default_name.as_ref()).map(ToString::to_string);
     let name =
         name.ok_or_else(|| CliError::usage("the application has no name").remedy("add --name NAME"))?;
@@ -328,6 +332,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let selected = city.map_or(Ok(()), |city| plan.select_version(before, &city));
     describe(&plan, &prepared, &name, app);
     selected.map_err(|error| CliError::not_found(error.what).remedy(error.remedy))?;
+    let AppChange { commit, source: watched, .. } = source.change(&name, &prepared, before, app.out)?;
 
     let mut owner = Owner::new(&name, existing.as_ref(), app.project(), &plan.program);
     owner.network = owner.network.or(args.network.clone());
@@ -355,6 +360,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         conflicts: args.merge.conflicts.clone(),
         accept: args.accept,
         admin_only: args.admin_only,
+        commit,
+        source: watched,
         allow_http: args.allow_http.then_some(true),
         staff_only: args.staff.change(),
         ..plan.into_change(&owner, before)

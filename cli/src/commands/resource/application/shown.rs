@@ -1,7 +1,7 @@
 //! Output formatting for applications.
 
 use scp_client::v1;
-use scp_model::app::service::ARGUMENT_PREFIX;
+use scp_model::app::{service::ARGUMENT_PREFIX, source::short_id};
 use scp_workflow::wait::rollout::{healthy, instance};
 
 use super::super::{Shown, name, names, yes_no};
@@ -45,11 +45,15 @@ pub fn releases(releases: &[v1::AppRelease]) -> String {
             release.phase.clone(),
             release.created_at.to_string(),
             package,
+            release.commit.as_deref().map(short_id).unwrap_or_default(),
             release.changes.join(", "),
             message,
         ]
     };
-    table(["RELEASE", "PHASE", "CREATED", "PACKAGE", "CHANGES", "MESSAGE"], releases.iter().map(row))
+    table(
+        ["RELEASE", "PHASE", "CREATED", "PACKAGE", "COMMIT", "CHANGES", "MESSAGE"],
+        releases.iter().map(row),
+    )
 }
 
 fn describe_replaced(files: u64) -> String {
@@ -134,6 +138,7 @@ impl Shown for v1::App {
             ("security groups", names(&self.security_groups)),
         ];
 
+        rows.extend(super::source::details(self));
         rows.retain(|(_, value)| !value.is_empty());
         rows
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use scp_model::{
-    Command, Digest, Epoch, ImageId, Kind, ProjectId, Report, ResourceId, Timestamp, VmId,
+    Command, Digest, Epoch, ImageId, Kind, ProjectId, Report, ResourceId, Timestamp, UserId, VmId,
     app::{
         App, Binding, CronJob, InstanceKey, Mount, Program, Runtime, Scale, Template,
         admin_only::AdminOnly,
@@ -13,6 +13,7 @@ use scp_model::{
         settings::{
             Acme, AddedRoot, AppSettings, AppSupport, DnsUpdates, MacKey, MailOauth, MailRelay, WildcardOrder,
         },
+        source::{AppSource, GitSource, SourceUpdates},
         status::Job,
     },
     command::*,
@@ -280,6 +281,7 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
         region: scp_model::settings::region::RegionSettings::of_country(
             line.setting("region").unwrap_or_default(),
         ),
+        commit: line.setting("commit").map(Into::into),
         ..Template::new(package, line.number("memory").unwrap_or(128))
     };
 
@@ -298,8 +300,19 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
         admin_only: line
             .setting("admin-only")
             .map(|_| Box::new(AdminOnly { package, links: vec![Digest([3; 32])] })),
+        source: line.setting("commit").map(followed_source).unwrap_or_default(),
         ..App::new(template)
     }
+}
+
+/// The source of an application that was pushed from git with `commit=ID`.
+fn followed_source(commit: &str) -> Box<AppSource> {
+    let git =
+        GitSource { url: "https://git.example/shop".into(), token: "token".into(), ..GitSource::default() };
+    let updates = SourceUpdates::Follow(Actor::User(UserId::from_u128(1), None));
+    let mut source = AppSource { git: Some(git), updates, ..AppSource::default() };
+    source.note_push(Some(commit));
+    Box::new(source)
 }
 
 /// Parses a load balancer's spec. An HTTP one has `routes=HOST`, and a TCP one `tcp=PORT`, `tcp=any` or `tcp=closed`. A

@@ -3,7 +3,8 @@
 use std::fmt::Debug;
 
 /// Default values as `Debug` prints them. Add the default variant of a new enum here.
-const DEFAULTS: [&str; 9] = ["None", "false", "0", "\"\"", "[]", "{}", "Timestamp(0)", "Epoch(0)", "Off"];
+const DEFAULTS: [&str; 10] =
+    ["None", "false", "0", "\"\"", "[]", "{}", "Timestamp(0)", "Epoch(0)", "Off", "Notify"];
 
 /// The `Debug` text of a value, omitting fields that have their default value, and nested structs that have only such fields.
 pub fn concise(value: &impl Debug) -> String {

@@ -10,7 +10,7 @@ use scp_api_core::{
     call::{Answer, Call},
     resource::scope,
 };
-use scp_backend::chunks;
+use scp_backend::{ByteStream, chunks};
 use scp_client::signed::{self, Said};
 use scp_model::{
     Command, ImageId, Kind, Level, Name, Subject,
@@ -21,6 +21,7 @@ use scp_model::{
     },
     command::ChangeResource,
     compliance::residency::DataClass,
+    image::Image,
     resource::{Resource, Spec},
 };
 use scp_state::{State, apps::AppRecord};
@@ -50,15 +51,19 @@ async fn download(call: &Call, app: &Resource, id: ImageId) -> Result<Response, 
     let archive = archive.ok_or_else(|| Problem::not_found("package", app.name.as_str()))?;
     call.export(Subject::Resource(app.key())).await?;
 
-    let list = call.cluster().image_piece(&archive, archive.content.manifest).await?;
     let length = archive.content.size_bytes;
+    Ok(call.bytes(length, contents(call, archive).await?))
+}
+
+pub(super) async fn contents(call: &Call, archive: Image) -> Result<ByteStream, Problem> {
+    let list = call.cluster().image_piece(&archive, archive.content.manifest).await?;
     let reader = call.clone();
     let pieces = stream::iter(chunks(&list).collect::<Vec<_>>()).then(move |digest| {
         let reader = reader.clone();
         let archive = archive.clone();
         async move { reader.cluster().image_piece(&archive, digest).await.map_err(std::io::Error::other) }
     });
-    Ok(call.bytes(length, Box::pin(pieces)))
+    Ok(Box::pin(pieces))
 }
 
 pub(crate) async fn app_package(

@@ -73,11 +73,29 @@ pub(crate) async fn deploy_package(
 
     let staged = stage::fetch(&call, &id).await?;
     let project = staged.project;
-    let (name, flags) = parse_flags(&body)?;
-    let (push, packed) = plan(&call, &staged, &body, flags.clone()).await?;
+    let mut request = Request::Push(Box::pin(prepare(&mut call, staged, &body)).await?);
+    let mut work = admit(&call, &mut request)?.work;
+    attach_files(&call, &mut request, &mut work)?;
+    if let Some(accepted) = workflow::perform(&mut call, work, &request, prefer).await? {
+        return Ok(accepted);
+    }
+
+    conclude(&call, &id, project, &body.name).await
+}
+
+/// Plans the push of an archive, and stores its package and its packaged dump.
+pub(super) async fn prepare(
+    call: &mut Call,
+    staged: Staged,
+    body: &v1::PackageDeploy,
+) -> Result<AppPush, Problem> {
+    let project = staged.project;
+    let package = package_id(call);
+    let (name, flags) = parse_flags(body)?;
+    let (push, packed) = plan(call, &staged, body, flags.clone()).await?;
 
     if let Some(path) = &body.packaged_dump {
-        Box::pin(store_dump(&call, &staged, flags, path)).await?;
+        Box::pin(store_dump(call, &staged, flags, path)).await?;
         call.renew(Consistency::Stale).await?;
     }
     drop(staged);
@@ -87,15 +105,7 @@ pub(crate) async fn deploy_package(
         package::store(call.step(), about, 0, stage::contents(packed)?).await?;
         call.renew(Consistency::Stale).await?;
     }
-
-    let mut request = Request::Push(push);
-    let mut work = admit(&call, &mut request)?.work;
-    attach_files(&call, &mut request, &mut work)?;
-    if let Some(accepted) = workflow::perform(&mut call, work, &request, prefer).await? {
-        return Ok(accepted);
-    }
-
-    conclude(&call, &id, project, &body.name).await
+    Ok(push)
 }
 
 fn project_that_uses(state: &State, package: ImageId) -> Option<ProjectId> {
@@ -158,11 +168,18 @@ async fn plan(
     let package = Some(package_id(call).to_string());
     let conflicts = body.conflicts.clone();
 
+    let mut source = body.source.clone();
+    if let Some(source) = &mut source {
+        source.compose = source.compose.take().or_else(|| body.compose.clone());
+    }
+
     let change = AppChange {
         package,
         conflicts,
         accept: body.accept,
         admin_only: body.admin_only,
+        commit: body.commit.clone(),
+        source,
         staff_only: body.staff_only.clone(),
         ..plan.into_change(&owner, before)
     };

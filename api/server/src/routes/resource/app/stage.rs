@@ -53,6 +53,19 @@ pub(super) struct Staged {
     _room: staging::Reserved,
 }
 
+impl Staged {
+    pub(super) async fn receive(
+        call: &Call,
+        project: ProjectId,
+        file_name: String,
+        length: u64,
+        bytes: ByteStream,
+    ) -> Result<Self, Problem> {
+        let (file, room) = call.server.shared.staging.receive(project, length, bytes).await?;
+        Ok(Self { file, file_name, project, _room: room })
+    }
+}
+
 pub(crate) async fn stage_package(
     call: Call,
     Params(about): Params<v1::PackageStage>,
@@ -162,9 +175,7 @@ pub(super) async fn fetch(call: &Call, id: &str) -> Result<Staged, Problem> {
     let file_name =
         String::from_utf8_lossy(&first.split_to(FILE_NAME_BYTES_MAX)).trim_end_matches('\0').to_owned();
     let bytes: ByteStream = Box::pin(stream::iter([io::Result::Ok(first)]).chain(bytes));
-    let (file, room) =
-        call.server.shared.staging.receive(archive.project, files::length(archive), bytes).await?;
-    Ok(Staged { file, file_name, project: archive.project, _room: room })
+    Staged::receive(call, archive.project, file_name, files::length(archive), bytes).await
 }
 
 /// Deletes one of the caller's staged archives. If that fails, the archive expires.

@@ -1,0 +1,95 @@
+//! Fetches the newest commit of a branch into a file, which a client then pushes like any other archive.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use scp_api_core::{authorize::Action, call::Call, resource::scope, run::Run};
+use scp_backend::internal;
+use scp_client::{
+    problem::Code,
+    v1::{self, Problem},
+};
+use scp_model::{
+    ProjectId,
+    app::source::{GitSource, split_path},
+    operation::{OperationKind, OperationUpdate, Workflow},
+};
+use scp_workflow::job::{
+    Job,
+    source::{NewestVersion, SourceJob},
+};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use crate::{Steps, job, texts};
+
+/// The checkpoint with the commit. A later attempt may find the file of an earlier one, although the branch has moved.
+const COMMIT: &str = "commit";
+/// Time limits of the two jobs, with their wait for a slot.
+const FIND_WITHIN: Duration = Duration::from_secs(120);
+const FETCH_WITHIN: Duration = Duration::from_secs(1200);
+
+pub struct CheckoutSteps;
+
+#[async_trait]
+impl Steps for CheckoutSteps {
+    const KIND: OperationKind = OperationKind::Checkout;
+    type Parameters = GitSource;
+
+    async fn run(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+        run.call.may(Action::ResourceManage, scope(work.project))?;
+        let project = run.call.made(work.project)?;
+        let git = Self::parameters(run, work)?;
+
+        let newest = find_newest(&run.call, project, SourceJob::FindCommit(git.clone())).await?;
+        let NewestVersion { id, branch, host_key } = newest;
+        let saved = run.record().and_then(|record| record.checkpoints.get(COMMIT).cloned());
+        let commit = saved.unwrap_or(id);
+        run.update(OperationUpdate::Checkpoint { name: COMMIT.into(), value: commit.clone() }).await?;
+
+        let pinned = GitSource { host_key: host_key.clone(), ..git.clone() };
+        let archive = trusting_job(&run.call, SourceJob::Archive { git: pinned, commit: commit.clone() });
+        let fetched = timeout(FETCH_WITHIN, Box::pin(job::run(run, work, archive, ""))).await;
+        let file = fetched.map_err(|_| overdue(FETCH_WITHIN))??.file;
+
+        let checkout = v1::Checkout {
+            file: run.call.made(file)?,
+            name: work.name.to_string(),
+            commit,
+            branch,
+            compose_file: split_path(&git.path).1.map(Into::into),
+            is_host_key_new: git.host_key.is_empty() && !host_key.is_empty(),
+            host_key,
+            path: git.path,
+        };
+        Ok(json!(checkout))
+    }
+}
+
+/// Asks a git server or a registry for its newest version, from this node.
+pub async fn find_newest(
+    call: &Call,
+    project: ProjectId,
+    query: SourceJob,
+) -> Result<NewestVersion, Problem> {
+    let run = Run::unrecorded(call.step());
+    let found =
+        timeout(FIND_WITHIN, Box::pin(job::execute(&run, Some(project), trusting_job(call, query), None)))
+            .await;
+    let outcome = found.map_err(|_| overdue(FIND_WITHIN))??;
+    outcome.newest.ok_or_else(|| internal("a job has found no version"))
+}
+
+/// The job, with the CAs that the city's applications trust.
+fn trusting_job(call: &Call, mut job: SourceJob) -> Job {
+    let of_city = call.cluster().database_authority().ok();
+    let of_proxy = scp_host::outbound::proxy().and_then(|proxy| proxy.authority);
+    for pem in of_city.iter().chain(&of_proxy) {
+        job.authority_mut().extend(["\n", pem.as_str()]);
+    }
+    Job::Source(Box::new(job))
+}
+
+fn overdue(limit: Duration) -> Problem {
+    Problem::new(Code::Failed, texts::source_not_read_in_time(&limit.as_secs()))
+}

@@ -46,6 +46,7 @@ export const TOPICS: [code: RegExp, title: Label, section: string, route?: strin
   [/^any_login/, APP, "database-logins/bindings-of-release-04", "apps"],
   [/private|exposed/, APP, "applications/private-files", "apps"],
   [/^app_(unavailable|maintenance)/, APP, "monitoring/services", "apps"],
+  [/^app_(follow_failed|newer_version|source_failing)/, APP, "sources/newer-versions", "apps"],
   [/^app_update_failed/, APP, "app-files/a-failed-update", "apps"],
   [/^pages_/, APP, "monitoring/missing-and-slow-pages", "apps"],
   [/^app_/, APP, "applications/troubleshooting", "apps"],

@@ -52,6 +52,11 @@ export const PLACES: Record<string, Place> = {
   "app scale % --memory SIZE": [["Applications", 1, "Scale", "Memory of each instance"]],
   "app scale % --memory %MiB --service %": [["Applications", 1, 3, "Resize"], { Memory: mib(2) }],
   "app set % --no-staff-only": [["Applications", 1, "Change the access"], { "Who may open it": choice("Everybody") }],
+  "app source check %": [["Applications", 1, "Source", "Look for a newer version"]],
+  "app source set % --updates follow": [
+    ["Applications", 1, "Source", "Change the source"],
+    { "If there is a newer version": choice("Rehearse and deploy it in the update window") },
+  ],
   "app settings set --acme-name %=%": [["Settings", "Certificates", "Assign a name"], { "Host name": 1, Project: 2 }],
   "app settings set --acme-wildcard": [
     ["Settings", "Certificates", "Set the wildcard certificate"],

@@ -41,6 +41,7 @@ import {
   isCompose,
   type Staged,
 } from "./app/compose";
+import { chooseRepository } from "./app/git";
 import { chooseImage, registryVariables, type Source, sourceOf } from "./app/source";
 import { conflictsField, databaseUserField, filesKept, runtimeName } from "./app-forms";
 import { ENGINES } from "./database-forms";
@@ -302,6 +303,7 @@ const deploy = (staged: Staged, existing: Existing) =>
         release_command: it.release_command || undefined,
         admin_only: !!it.admin_only || undefined,
         rehearse: !!it.rehearse || undefined,
+        ...staged.source.origin,
         shared: changedShared(staged, it.shared),
         conflicts: it.conflicts || undefined,
         compose: isCompose(staged) ? composeRequest(staged, it) : undefined,
@@ -428,7 +430,13 @@ export function Deploy({ appId }: { appId?: string }) {
   return (
     <>
       <PageHeader title={title} parent={{ title: t("Applications"), route: "apps" }}>
-        <Actions of={[staged && chooseComposeFile(staged, restage), (!appId || app.data) && chooseImage(restage)]} />
+        <Actions
+          of={[
+            staged && chooseComposeFile(staged, restage),
+            (!appId || app.data) && chooseRepository(app.data?.project?.id ?? project, app.data, restage),
+            (!appId || app.data) && chooseImage(restage),
+          ]}
+        />
       </PageHeader>
       {!appId && (
         <div class="toolbar">

@@ -44,6 +44,7 @@ const Data = lazy(async () => (await import("./app/data")).Data);
 const Files = lazy(async () => (await import("./app/files")).Files);
 const Jobs = lazy(async () => (await import("./app/jobs")).Jobs);
 const Shell = lazy(async () => (await import("./app/shell")).Shell);
+const SourceTab = lazy(async () => (await import("./app/git")).SourceTab);
 
 const STAGES = ["building", "preparing", "starting", "live"];
 
@@ -138,6 +139,7 @@ const Releases = ({ item }: { item: App }) => (
       ],
       [t("Changes"), (it) => <Codes of={it.changes} />],
       [t("Package"), (it) => <Codes of={[it.digest.slice(0, 12)]} />],
+      item.releases.some((it) => it.commit) && [t("Git commit"), (it) => <Codes of={[it.commit?.slice(0, 12)]} />],
       [t("Created"), (it) => <Ago time={it.created_at} />],
       may.change(item) && ["", (it) => <Actions of={[rollBack(item, it), rollBackWithData(item, it)]} look="small" />],
     ]}
@@ -243,6 +245,7 @@ const Pages = screenOf<App>({
   tabs: (it) => [
     may.change(it) && { route: "log", title: t("Log"), View: AppLog },
     { route: "releases", title: t("Releases"), View: Releases },
+    { route: "source", title: t("Source"), View: SourceTab },
     { route: "routes", title: t("Routes"), View: Routes },
     { route: "variables", title: t("Variables"), View: VariablesTab },
     { route: "data", title: t("Data"), View: Data },

@@ -18,7 +18,7 @@ type Operation = Api["Operation"];
 const KINDS: [RegExp, Label][] = [
   [/push/, "Release"],
   [/proof/, "Test restore"],
-  [/import|pull/, "Import of data"],
+  [/import|pull|checkout/, "Import of data"],
   [/export/, "Export of data"],
   [/restore|recovery|revert|rollback/, "Recovery of data"],
   [/snapshot/, "Snapshot"],

@@ -13,4 +13,5 @@ export type AreaMessage =
   | keyof typeof import("./people").texts
   | keyof typeof import("./setup").texts
   | keyof typeof import("./shell").texts
+  | keyof typeof import("./sources").texts
   | keyof typeof import("./storage").texts;

@@ -67,6 +67,7 @@ export const composeRequest = ({ source }: Staged, it: Options): Api["ComposeOpt
 export const chooseComposeFile = (staged: Staged, onSource: (source: Source) => void) =>
   !isCompose(staged) &&
   !staged.source.env &&
+  !staged.source.origin &&
   action(t("Use a Compose file of the archive"), () => ({
     title: t("Use a Compose file of the archive"),
     verb: t("Next"),

@@ -1,5 +1,6 @@
 // What is uploaded for a deployment: an archive, loose files such as compose.yaml and .env, or the name of an image.
 import { tarOf } from "../../api/tar";
+import type { Api } from "../../api/types";
 import { fileArgument, option, type Words } from "../../forms/command";
 import { action, advanced, textFileField, type Values } from "../../forms/model";
 import { t } from "../../i18n";
@@ -12,6 +13,8 @@ export interface Source {
   composeFile?: string;
   /** The login at a registry. */
   env?: Record<string, string>;
+  /** Of an archive from git. */
+  origin?: Pick<Api["PackageDeploy"], "commit" | "source">;
 }
 
 const pack = (name: string, files: File[]) =>

@@ -107,6 +107,7 @@ fn a_snapshot_of_version_5_is_read() {
     assert!(state.resources.values().any(|resource| !resource.past_tenures.is_empty()));
     assert!(state.apps().any(|app| app.spec.admin_only.is_some()));
     assert!(state.apps().any(|app| !app.spec.site.ports.is_empty()));
+    assert!(state.apps().any(|app| app.spec.source.git.is_some()));
     assert!(state.operations.running.values().any(|operation| operation.is_rehearsing()));
 }
 

@@ -1,4 +1,4 @@
-//! Reads the files that users bring: applications' packages, [Compose files](compose), database [dumps](dump) and [exported VMs](ovf).
+//! Reads the files that users bring: applications' packages, [Compose files](compose), [Dockerfiles](dockerfile), database [dumps](dump) and [exported VMs](ovf).
 //!
 //! For a package, it detects how to run it, and writes it in the one form that servers accept.
 //!
@@ -25,6 +25,7 @@ pub mod advisor;
 pub mod compose;
 mod config;
 mod detect;
+pub mod dockerfile;
 pub mod dump;
 mod error;
 mod ignored;

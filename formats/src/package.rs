@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     io::Write,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use scp_model::texts;
@@ -142,7 +143,7 @@ impl Package {
         let size = upload.file.metadata().map_err(Error::temporary)?.len();
         let content = Content { location: Location::Spooled { file: upload.file.clone(), offset: 0 }, size };
         let file = FileEntry { content, mtime_s: write::FIXED_MTIME_S, is_executable: false };
-        if crate::compose::is_yaml(&upload.name) {
+        if crate::compose::is_project_file(&upload.name) {
             let tree = Tree { entries: [(upload.name.clone(), Entry::File(file))].into() };
             return Ok(Self { tree, ..Self::empty(workspace, BadLinks::Refuse) });
         }
@@ -300,6 +301,24 @@ impl Package {
         self.drop_config_files();
         self.tree.check_links()?;
         Ok(self.warnings[known..].to_vec())
+    }
+
+    /// An entry with this content, for [`Self::extend`].
+    pub(crate) fn generated_file(&self, bytes: &[u8]) -> Result<Entry> {
+        let mut file = self.workspace.temporary_file()?;
+        file.write_all(bytes).map_err(Error::temporary)?;
+        let location = Location::Spooled { file: Arc::new(file), offset: 0 };
+        let content = Content { location, size: bytes.len() as u64 };
+        Ok(Entry::File(FileEntry { content, mtime_s: write::FIXED_MTIME_S, is_executable: false }))
+    }
+
+    pub(crate) fn extend(&mut self, entries: Vec<(String, Entry)>) -> Result<()> {
+        let last = entries.last().map(|(name, _)| name.clone()).unwrap_or_default();
+        for (name, entry) in entries {
+            self.tree.insert(name, entry)?;
+        }
+        self.workspace.limits.check_entries(self.tree.entries.len(), &last)?;
+        self.workspace.limits.check_bytes(self.size_bytes(), &last)
     }
 
     pub(crate) fn remove_file(&mut self, name: &str) {

@@ -17,7 +17,7 @@ use scp_model::{
 use crate::{
     BadLinks, Detection, Error, Finding, Kind, Limits, Manifest, ManifestQuery, Package, Parsed, Result,
     Settings, Topic, Workspace,
-    compose::{Composition, is_yaml},
+    compose::{Composition, is_project_file},
     config, detect,
     package::PROCFILE,
     parse_manifest, parse_procfile, parse_toml, path,
@@ -170,7 +170,7 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
     flags.compose.reset |= request.reset.iter().any(|reset| reset == "compose");
 
     let real = |path: &Path| path.canonicalize().map_err(|error| Error::unreadable(path, &error));
-    if start.is_file() && is_yaml(&start.to_string_lossy()) {
+    if start.is_file() && is_project_file(&start.to_string_lossy()) {
         // Start with an empty package. The files that the Compose services mount are read from the folder
         // later, once the mounts are known.
         flags.compose.file = start.file_name().map(|name| name.to_string_lossy().into_owned());
@@ -192,7 +192,7 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
 pub fn prepare_upload(upload: &Upload, flags: Settings, workspace: Workspace) -> Result<Prepared> {
     let mut flags = flags.validated()?;
     let archive = Package::open_upload(upload, workspace)?;
-    if is_yaml(&upload.name) {
+    if is_project_file(&upload.name) {
         flags.compose.file = Some(upload.name.clone());
         return configure(&Request::default(), flags, None, Some(archive));
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use scp_model::app::Runtime;
 
 use super::{Analysis, DatabaseNeed, Findings, Input, Level, Observation, Severity, Subject, verdict};
-use crate::{Prepared, Settings, compose::Composition, push::Plan, texts};
+use crate::{Prepared, Settings, compose::Composition, dockerfile::is_dockerfile, push::Plan, texts};
 
 pub(super) fn analyse(prepared: &Prepared, composition: &Composition, input: &Input<'_>) -> Analysis {
     let mut findings = Findings::default();
@@ -32,14 +32,15 @@ pub(super) fn analyse(prepared: &Prepared, composition: &Composition, input: &In
         Some(DatabaseNeed { engine: database.engine, product: database.engine?.product(), extensions })
     });
 
-    let reason = if is_refused {
-        texts::push_refuses_compose_file_as().period()
-    } else {
-        texts::push_accepts_compose_file().period()
+    let reason = match (prepared.stated.compose.file.as_deref().is_some_and(is_dockerfile), is_refused) {
+        (true, true) => texts::push_refuses_dockerfile(),
+        (true, false) => texts::push_accepts_dockerfile(),
+        (false, true) => texts::push_refuses_compose_file_as(),
+        (false, false) => texts::push_accepts_compose_file(),
     };
 
     Analysis {
-        reasons: vec![reason],
+        reasons: vec![reason.period()],
         effort: if is_refused { Level::Medium } else { Level::Low },
         unknown: vec![texts::whether_images_exist_work_how().period()],
         settings: Settings { name: Some(input.name.clone()), ..prepared.stated.clone() },

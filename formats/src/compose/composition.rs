@@ -12,10 +12,17 @@ use scp_model::{
     app::{Runtime, serving::ClosedPath},
 };
 
-use super::{FILES, Project, database::Databases, mounts::PACKAGE, scalars::split_tag};
+use super::{
+    FILES, Project,
+    build::Build,
+    database::Databases,
+    mounts::PACKAGE,
+    scalars::without_needless_tag,
+    sources::{self, DOCKERFILE_KEY},
+};
 use crate::{
     Error, ErrorKind, Kind, Package, Prepared, Result, Settings, advisor::Observation,
-    config::FILE_BYTES_MAX, path, read, texts,
+    config::FILE_BYTES_MAX, dockerfile::is_dockerfile, path, read, texts,
 };
 
 /// If one of these files is present, the Compose file is probably only for development.
@@ -45,8 +52,9 @@ pub(crate) struct Composition {
     pub findings: Vec<Observation>,
 }
 
-pub(crate) fn is_yaml(name: &str) -> bool {
-    matches!(path::extension(name).as_str(), "yaml" | "yml")
+/// Whether a file that a user names is a Compose file or a Dockerfile.
+pub(crate) fn is_project_file(name: &str) -> bool {
+    matches!(path::extension(name).as_str(), "yaml" | "yml") || is_dockerfile(name)
 }
 
 pub(crate) fn is_composed(program: &v1::AppProgram) -> bool {
@@ -54,9 +62,13 @@ pub(crate) fn is_composed(program: &v1::AppProgram) -> bool {
 }
 
 impl Prepared {
-    /// If the package is run by a Compose file, reads that file and reduces the package to the files that its services
-    /// mount. Otherwise, applies its ignore files. Call it before planning or analysing. `before` is the application as currently deployed, if any.
+    /// If the package is run by a Compose file or a Dockerfile, reads that file and reduces the package to the files that its services
+    /// mount or are built from. Otherwise, applies its ignore files. Call it before planning or analysing. `before` is the application as currently deployed, if any.
     pub fn with_compose(mut self, before: Option<&v1::App>) -> Result<Self> {
+        if let Some(file) = self.choose_built_file(before) {
+            self.stated.compose.file = Some(file);
+        }
+
         let is_present =
             |name: &&str| self.package.kind() == Kind::Files && self.package.tree().file(name).is_some();
         let file = self.stated.compose.file.as_deref().or_else(|| FILES.into_iter().find(is_present));
@@ -91,7 +103,7 @@ impl Prepared {
         self.composition.is_some()
     }
 
-    fn has_no_code(&self) -> bool {
+    pub(super) fn has_no_code(&self) -> bool {
         self.stated.runtime.is_none()
             && self.stated.command.is_none()
             && SOURCE_MARKERS.iter().all(|marker| self.package.tree().file(marker).is_none())
@@ -102,7 +114,16 @@ impl Prepared {
         let options = &self.stated.compose;
         let name = self.stated.name.as_ref().or(self.default_name.as_ref()).map_or("app", Name::as_str);
         let read_file = |file: &str| self.project_file(file);
-        let mut project = super::read(&read_file, name, options)?;
+        let dockerfile = options.file.as_deref().filter(|file| is_dockerfile(file));
+        let mut project = match dockerfile {
+            Some(file) => Project::of_dockerfile(file, options),
+            None => super::read(&read_file, name, options)?,
+        };
+
+        let mut builds = project.plan_builds(&read_file, before)?;
+        if self.reset.iter().any(|reset| reset == "build_cache") {
+            builds.iter_mut().for_each(Build::ignore_cache);
+        }
         let databases = project.replace_databases(options, before, &|path| self.has_files(path), &read_file);
         project.fit_memory(self.stated.memory_mib, before);
 
@@ -112,7 +133,8 @@ impl Prepared {
         };
         let web = options.web.as_ref().or(recorded_web);
         project.is_staff_only = self.is_staff_only(before);
-        project.route(web.map(String::as_str), before);
+        let implied_web = (web.is_none() && dockerfile.is_some()).then(|| project.web_of_dockerfile(&builds));
+        project.route(web.or(implied_web.as_ref()).map(String::as_str), before);
 
         let closed_paths = project.closed_paths();
         let mut record = databases.record.clone();
@@ -120,6 +142,7 @@ impl Prepared {
         if let Some(web) = web {
             record.insert(WEB_KEY.to_owned(), web.clone());
         }
+        record.extend(dockerfile.map(|file| (DOCKERFILE_KEY.to_owned(), file.to_owned())));
 
         if project.services.is_empty() {
             let remedy = texts::list_application_containers_under_key();
@@ -129,14 +152,16 @@ impl Prepared {
         let mounts = project.services.values().flat_map(|service| service.spec.mounts.values());
         let mounted: BTreeSet<&str> =
             mounts.filter(|mount| mount.kind == PACKAGE).map(|mount| mount.source.as_str()).collect();
-        let is_needed = |name: &str| {
+        let is_mounted = |name: &str| {
             mounted.iter().any(|source| path::is_within(name, source) || path::is_within(source, name))
         };
+        let is_needed = |name: &str| is_mounted(name) || builds.iter().any(|build| build.needs(name));
         let warnings = self.package.select(self.folder.as_deref(), &is_needed)?;
         self.warnings.extend(warnings);
         for file in &self.local_files {
             self.package.omit_local(file);
         }
+        sources::pack(&mut self.package, &builds, &is_mounted)?;
 
         project.check_mounted(&self.package);
         self.sources.append(&mut project.sources);
@@ -146,7 +171,7 @@ impl Prepared {
 
     /// Reads a file of the Compose project. A local folder is read directly, so that ignore rules cannot hide
     /// a configuration file.
-    fn project_file(&self, name: &str) -> Result<Option<Vec<u8>>> {
+    pub(super) fn project_file(&self, name: &str) -> Result<Option<Vec<u8>>> {
         let unreadable = |error: io::Error| Error::unreadable(Path::new(name), &error);
         let file = match &self.folder {
             None => self.package.tree().file(name).cloned(),
@@ -219,11 +244,7 @@ impl Project {
         for (name, service) in self.services {
             let mut spec = service.spec;
             if let Some(image) = &mut spec.image {
-                // Drop the tag, because skopeo refuses an image name with both a tag and a digest.
-                if let Some((_, digest)) = image.split_once('@') {
-                    let (repository, _) = split_tag(image);
-                    *image = format!("{repository}@{digest}");
-                }
+                *image = without_needless_tag(image);
                 let runs = texts::runs_image(image);
                 let message = match spec.http_port {
                     Some(port) => scp_model::texts::list(&runs, &texts::port_gets_route(&port)),

@@ -64,6 +64,15 @@ pub(super) const RESOURCES: Table = &[
     ("cpus pids memory", LIMITS),
     ("devices generic_resources", Refused(texts::remove_if_service_works_without)),
 ];
+pub(super) const BUILD: Table = &[
+    ("cache_from cache_to tags labels provenance sbom isolation", DOCKER_ONLY),
+    ("platforms", Ignored(texts::images_pulled_for_servers_processors)),
+    ("network extra_hosts shm_size ulimits", Warned(texts::all_sandboxes_have_same_restrictions)),
+    (
+        "additional_contexts secrets ssh privileged entitlements",
+        Refused(texts::change_line_or_build_elsewhere),
+    ),
+];
 pub(super) const HEALTHCHECK: Table = &[("start_interval", DOCKER_ONLY)];
 pub(super) const DEPENDENCY: Table = &[("restart", Ignored(texts::each_release_restarts_all_services))];
 pub(super) const ENV_FILE: Table = &[("format", Refused(texts::remove_put_file_values_in))];

@@ -1,7 +1,7 @@
 //! Reads Compose files as Docker Compose does.
 //!
 //! ```text
-//!   each file: YAML ─▶ variables ─▶ references ─▶ merged ─▶ profiles ─▶ Project ─▶ databases, route, mounted files ─▶ Composition
+//!   each file: YAML ─▶ variables ─▶ references ─▶ merged ─▶ profiles ─▶ Project ─▶ builds, databases, route, mounted files ─▶ Composition
 //! ```
 //! Guarantees:
 //! - A key is removed from its mapping when it is obeyed. Every remaining key is reported as ignored, or refused.
@@ -9,6 +9,7 @@
 //! - Aliases, variables, `include` and `extends` expand to a bounded size.
 //! - No finding quotes a service's variables or arguments, which may be secrets.
 
+mod build;
 mod composition;
 mod database;
 mod keys;
@@ -20,6 +21,7 @@ mod references;
 mod report;
 mod scalars;
 mod service;
+mod sources;
 mod variables;
 mod volumes;
 mod yaml;
@@ -29,7 +31,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_client::v1::{AppService, ComposeOptions};
 use scp_model::app::service::SERVICES_MAX;
 
-pub(crate) use self::composition::{Composition, is_composed, is_yaml};
+pub(crate) use self::{
+    build::full_reference,
+    composition::{Composition, is_composed, is_project_file},
+};
 pub use self::{database::StockDatabase, ports::Port};
 use self::{
     report::{Place, Report},
@@ -55,6 +60,7 @@ const OVERRIDES_MAX: usize = 16;
 pub type ReadFile<'a> = &'a dyn Fn(&str) -> Result<Option<Vec<u8>>>;
 
 /// The services of the active profiles.
+#[derive(Default)]
 pub struct Project {
     pub services: BTreeMap<String, Service>,
     sources: Vec<String>,
@@ -71,6 +77,7 @@ pub struct Service {
     pub spec: AppService,
     pub env: BTreeMap<String, String>,
     pub ports: Vec<Port>,
+    build: Option<build::Declared>,
     labels: labels::Labels,
     /// The names of the networks that it joins.
     networks: BTreeSet<String>,

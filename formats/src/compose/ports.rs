@@ -10,7 +10,7 @@ use crate::texts;
 
 /// Ports of TLS, mail, databases, queues and other protocols that are not plain HTTP, so the router cannot
 /// forward to them.
-const NOT_HTTP: [u16; 28] = [
+pub(super) const NOT_HTTP: [u16; 28] = [
     21, 22, 25, 53, 110, 143, 162, 389, 443, 465, 514, 587, 636, 993, 995, 1025, 1433, 1883, 2222, 3306,
     4433, 5432, 5672, 6379, 8443, 9443, 11211, 27017,
 ];

@@ -283,6 +283,13 @@ fn relocate(document: &mut Node, directory: &str) {
     for service in document.members("services") {
         rewrite(service.get_mut("extends").and_then(|extends| extends.get_mut("file")));
 
+        if !directory.is_empty()
+            && let Some(Node { value: Value::Map(build), place, .. }) = service.get_mut("build")
+        {
+            let here = Node::new(place.clone(), Value::Text(".".to_owned()));
+            rewrite(Some(build.entry("context".to_owned()).or_insert(here)));
+        }
+
         for key in ["env_file", "label_file"] {
             for item in service.items_of(key) {
                 rewrite(item.get_mut("path"));

@@ -30,6 +30,14 @@ pub(super) fn split_tag(image: &str) -> (&str, &str) {
     named.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((named, ""))
 }
 
+/// Drops the tag beside a digest, because skopeo refuses a name with both.
+pub(super) fn without_needless_tag(image: &str) -> String {
+    match image.split_once('@') {
+        Some((_, digest)) => format!("{}@{digest}", split_tag(image).0),
+        None => image.to_owned(),
+    }
+}
+
 /// Parses a duration such as `1m30s`.
 pub(super) fn duration_ms(text: &str) -> Option<u32> {
     if matches!(text, "" | "0") {

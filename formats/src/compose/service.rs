@@ -57,15 +57,16 @@ impl Reader<'_> {
         let network_names = joined(&networks).map(network_name).collect();
         let aliases = self.aliases(name, &mut keys, networks);
         let labels = self.labels(&mut keys);
+        let build = self.declared_build(&mut keys);
         let report = &mut self.report;
 
-        let has_image = keys.get("image").is_some_and(|image| !image.is_off());
-        if !has_image && !keys.contains_key("build") && !self.incomplete.contains(name) {
+        let image = keys.remove("image").filter(|image| !image.is_off());
+        if image.is_none() && build.is_none() && !self.incomplete.contains(name) {
             report.refuse(&place, texts::service_has_no_image(), texts::add_image_registry_name_tag());
         }
 
         let spec = AppService {
-            image: image(&mut keys, report),
+            image: report.parsed(image, texts::name_tag_or_registry_name(), scalars::image),
             entrypoint: command(keys.remove("entrypoint"), report),
             command: command(keys.remove("command"), report),
             user: report.text(keys.remove("user")),
@@ -84,7 +85,7 @@ impl Reader<'_> {
 
         let ports = super::ports::read(keys.remove("ports"), report);
         let mut service =
-            Service { spec, env, ports, labels, networks: network_names, place, ..Service::default() };
+            Service { spec, env, ports, build, labels, networks: network_names, place, ..Service::default() };
         read_dependencies(&mut keys, &mut service, report);
         check_capabilities(keys.remove("cap_add"), report);
 
@@ -204,25 +205,6 @@ fn check_capabilities(node: Option<Node>, report: &mut Report) {
             );
         }
     }
-}
-
-fn image(keys: &mut Map, report: &mut Report) -> Option<String> {
-    let image = keys.remove("image").filter(|image| !image.is_off());
-    match (keys.remove("build"), &image) {
-        (Some(build), None) => report.refuse(
-            &build.place,
-            texts::city_builds_no_dockerfile(),
-            texts::on_another_computer_run_docker(),
-        ),
-        (Some(build), Some(_)) => report.warn(
-            &build.place,
-            texts::ignored_service_image_pulled(),
-            texts::if_vendor_does_not_publish(),
-        ),
-        (None, _) => {}
-    }
-
-    report.parsed(image, texts::name_tag_or_registry_name(), scalars::image)
 }
 
 /// Converts `extra_hosts` into an environment variable, whose entries the server adds to the service's

@@ -276,6 +276,15 @@ impl Node {
             ("env_file" | "label_file" | "tmpfs", text @ Value::Text(_)) => {
                 Value::List(vec![Self::new(self.place.clone(), text)])
             }
+            ("build", context @ Value::Text(_)) => {
+                Value::Map(Map::from([("context".to_owned(), Self::new(self.place.clone(), context))]))
+            }
+            ("build", Value::Map(mut keys)) => {
+                if let Some(arguments) = keys.get_mut("args") {
+                    arguments.expand_short_form("environment");
+                }
+                Value::Map(keys)
+            }
             ("extra_hosts", Value::Map(hosts)) => {
                 let items =
                     hosts.into_iter().flat_map(|(host, addresses)| Self::host_items(&host, addresses));

@@ -16,6 +16,7 @@ pub(crate) mod requirement;
 mod ruby;
 mod runtime;
 pub(crate) mod shared;
+mod site;
 pub(crate) mod source;
 
 use std::{fmt, io::Cursor};

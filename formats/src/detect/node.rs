@@ -7,9 +7,10 @@ use serde_json::Value;
 use super::{
     Detection, Topic, has_command,
     index::Index,
-    no_command,
+    no_command, python, ruby,
     runtime::{self, Candidate, Strength},
     shared::{self, Written},
+    site::Site,
 };
 use crate::{Error, Result, Settings, path, texts};
 
@@ -82,8 +83,14 @@ pub(super) fn candidate(index: &Index<'_>) -> Option<Candidate> {
     Some(Candidate { runtime: Runtime::Node, strength, file })
 }
 
-/// Rejects the sources of a browser application, which would be served as a blank page.
-pub(super) fn check_front_end(index: &Index<'_>, stated: &Settings) -> Result<()> {
+/// The site that the package builds, unless it also has a server.
+fn site(index: &Index<'_>, manifest: &Value) -> Option<Site> {
+    if candidate(index)?.strength == Strength::Hint { Site::find(index, manifest) } else { None }
+}
+
+/// Whether the package holds the sources of a browser application, which the city builds. Rejects those that it cannot
+/// build, which would be served as a blank page.
+pub(super) fn is_unbuilt_site(index: &Index<'_>, stated: &Settings) -> Result<bool> {
     let manifest = manifest(index);
     let uses = |name: &&str| {
         ["dependencies", "devDependencies"].iter().any(|list| manifest[list].get(name).is_some())
@@ -92,9 +99,15 @@ pub(super) fn check_front_end(index: &Index<'_>, stated: &Settings) -> Result<()
         start_script(&manifest).is_none() && stated.build.is_none() && runtime::built_root(index).is_none();
     match BUNDLERS.into_iter().find(uses) {
         Some(bundler) if is_unbuilt && index.own_with_extension(&["php"]).is_empty() => {
-            Err(Error::detection(texts::package_holds_sources_browser_application(&FILE, &bundler)))
+            let has_server = python::candidate(index).or_else(|| ruby::candidate(index)).is_some();
+            if has_server || site(index, &manifest).is_none() {
+                return Err(Error::detection(texts::package_holds_sources_browser_application(
+                    &FILE, &bundler,
+                )));
+            }
+            Ok(true)
         }
-        _ => Ok(()),
+        _ => Ok(false),
     }
 }
 
@@ -115,6 +128,13 @@ pub(super) fn inspect(
     if (has_dependencies || manifest["scripts"]["build"].is_string()) && !is_installed {
         detection.needs_build = true;
         detection.note(Topic::Dependencies, FILE, texts::package_has_no_node_modules());
+    }
+
+    if let Some(site) = site(index, &manifest)
+        && (!has_command(stated) || stated.command == Some(site.command()))
+    {
+        site.configure(detection);
+        return Ok(Vec::new());
     }
 
     let has_script = manifest["scripts"]["start"].is_string();

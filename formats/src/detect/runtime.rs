@@ -108,7 +108,10 @@ fn from_files(index: &Index<'_>, stated: &Settings, found: &mut Detection) -> Re
             if index.first_of(&JAVA_BUILD_FILES[..3]).is_some() {
                 return Err(java_advice(index));
             }
-            node::check_front_end(index, stated)?;
+            if node::is_unbuilt_site(index, stated)? {
+                found.note(Topic::Runtime, "package.json", texts::runtime_runtime(&Runtime::Node));
+                return Ok(Runtime::Node);
+            }
         }
         candidates.extend(static_candidate(index));
     }

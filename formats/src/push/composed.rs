@@ -7,15 +7,16 @@ use std::collections::BTreeMap;
 
 use scp_client::v1;
 use scp_model::{
-    app::{HealthKind, MEMORY_MIB, Program, Runtime},
+    app::{HealthKind, MEMORY_MIB, Program, Runtime, dockerfile::IMAGE_PREFIX},
     unit::root::Software,
 };
 
-use super::{Mode, Plan, mode::composed_share_mib};
+use super::{Mode, Plan, Refusal, mode::composed_share_mib};
 use crate::{
     Error, Finding, Prepared, Result, Settings, Topic,
     advisor::{Observation, Severity},
     compose::{Composition, is_composed},
+    dockerfile::is_dockerfile,
     texts,
 };
 
@@ -31,8 +32,10 @@ impl Plan {
         let refusals = composition.findings.iter().filter(|finding| finding.severity == Severity::Blocker);
         let refusals: Vec<String> = refusals.map(|refusal| to_finding(refusal).to_string()).collect();
         if !refusals.is_empty() {
+            let is_alone = prepared.stated.compose.file.as_deref().is_some_and(is_dockerfile);
+            let file = if is_alone { "Dockerfile" } else { "Compose file" };
             return Err(Error::settings(format!(
-                "the Compose file cannot run as it is:\n  {}",
+                "the {file} cannot run as it is:\n  {}",
                 refusals.join("\n  ")
             )));
         }
@@ -142,6 +145,19 @@ impl Plan {
         total_memory_mib(&self.program, default, before)
     }
 
+    /// Refuses a Dockerfile while some servers have release 0.4, which would try to pull its image.
+    pub(super) fn check_builds(&self, city: &v1::AppSettings) -> std::result::Result<(), Refusal> {
+        let mut images = self.program.services.values().filter_map(|service| service.image.as_ref());
+        // The servers that check logins are those that build.
+        if city.checks_logins || !images.any(|image| image.starts_with(IMAGE_PREFIX)) {
+            return Ok(());
+        }
+        Err(Refusal {
+            what: texts::builds_need_upgrade().into(),
+            remedy: "see the servers: scpctl status".into(),
+        })
+    }
+
     /// Lets a replaced service's database accept any login while some servers have release 0.4, which cannot check others.
     pub(super) fn select_database_logins(&mut self, city: &v1::AppSettings) {
         if self.is_composed() && !city.checks_logins {
@@ -206,7 +222,8 @@ fn to_finding(observation: &Observation) -> Finding {
     }
 }
 
-fn check_settings(stated: &Settings) -> Result<()> {
+/// The keys of the stated settings that do not apply to services with images.
+pub(crate) fn settings_of_runtimes(stated: &Settings) -> Vec<String> {
     let others = [
         ("instances", stated.instances.is_some_and(|instances| instances.max > 1)),
         ("disposable", stated.disposable == Some(true)),
@@ -225,7 +242,11 @@ fn check_settings(stated: &Settings) -> Result<()> {
         }
         true
     });
+    keys
+}
 
+fn check_settings(stated: &Settings) -> Result<()> {
+    let keys = settings_of_runtimes(stated);
     if keys.is_empty() {
         return Ok(());
     }

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_client::v1::{self, AppChange, AppMount};
 use scp_model::{app::Scale, database::Engine};
 
+pub(crate) use self::composed::settings_of_runtimes;
 use self::recorded::Record;
 pub use self::{
     earlier::publishes_written_files,

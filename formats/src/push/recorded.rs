@@ -12,11 +12,12 @@ use scp_model::app::Program;
 use crate::{Error, Prepared, Result, RuntimeChoice, Settings, SharedDirectory, ignored::RECORD_KEY, texts};
 
 /// The settings that `--reset` takes.
-pub const RESETTABLE: [&str; 16] = [
+pub const RESETTABLE: [&str; 17] = [
     "runtime",
     "packages",
     "command",
     "build",
+    "build_cache",
     "release",
     "document_root",
     "prefix",

@@ -23,6 +23,7 @@ impl Plan {
         before: Option<&v1::App>,
         city: &v1::AppSettings,
     ) -> Result<(), Refusal> {
+        self.check_builds(city)?;
         self.select_database_logins(city);
         self.select_for_databases(before);
         if before.is_none() {

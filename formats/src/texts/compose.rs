@@ -128,13 +128,10 @@ scp_model::catalogue! {
     single_value_in_quotation_marks() = "a single value, in quotation marks if it has a colon";
 
     duration_such_as_m30s() = "a duration such as 1m30s";
-    on_another_computer_run_docker() = "On another computer run `docker build -t REGISTRY/NAME:TAG FOLDER` and `docker push REGISTRY/NAME:TAG`, and give the service `image: REGISTRY/NAME:TAG`";
     rename_service() = "Rename the service";
     no_sandbox_has_capability(name) = "no sandbox has the capability {name}";
     variable_name_with_letters_digits() = "a variable's name with letters, digits and underscores";
-    city_builds_no_dockerfile() = "the city builds no Dockerfile";
     ignored_service_image_pulled() = "ignored, and the service's image is pulled";
-    if_vendor_does_not_publish() = "If the vendor does not publish that image, build it elsewhere and name your own registry";
     service_has_no_image() = "the service has no image";
     add_image_registry_name_tag() = "Add `image: REGISTRY/NAME:TAG`";
     name_tag_or_registry_name() = "NAME:TAG or REGISTRY/NAME:TAG, and set the variables in it";

@@ -32,6 +32,7 @@ scp_model::catalogue! {
     jar_cannot_be_started_meta() = "the JAR cannot be started: META-INF/MANIFEST.MF has no Main-Class. Push the executable JAR, or state the command with --command 'java -cp app.jar CLASS'";
 
     package_holds_sources_browser_application(file, bundler) = "the package holds the sources of a browser application ({file} uses {bundler}), but not the built files. Run `npm install && npm run build`, and push again";
+    site_built_and_served(command, directory) = "the site is built with `{command}`, and {directory}/ is served";
     package_has_no_node_modules() = "the package has no node_modules/, so it is built with npm";
     is_program_must_listen_at_port(file) = "{file} is a program, which must be told to listen at $PORT";
     program_needs_no_language() = "the program needs no language, so it runs in the smallest runtime, static";
@@ -93,7 +94,7 @@ scp_model::catalogue! {
     no_index_page_was_found() = "no index page was found, so the whole package is served";
     package_has_no_war_or() = "the package has no WAR or JAR, and Java sources are not compiled here. Build the project, for example with `mvn package`, and push the WAR or JAR";
     package_not_war_or_jar(archives) = "the package is not a WAR or JAR itself. Push the one to run by its own path: {archives}";
-    no_runtime_fits_package_shows(file, language) = "no runtime fits the package: {file} shows that it is the source of {language}. Build an image, save it with `docker save -o image.tar IMAGE`, and push that file";
+    no_runtime_fits_package_shows(file, language) = "no runtime fits the package: {file} shows that it is the source of {language}. Push it with a Dockerfile, whose command and database belong in a Compose file, or push the archive of `docker save`";
     there_push_application_own_directory(file) = "There is {file}: push the application's own directory";
     no_runtime_was_detected_package() = "no runtime was detected: the package's root has no index.php, requirements.txt, package.json, WEB-INF or index.html";
     choose_one_use_runtime_with() = "To choose one, use --runtime with php, python, node, java, ruby or static";

@@ -26,7 +26,7 @@ rm -f options
 
 /// Runs the scripts separated by ` => `, each followed by a push. The file `options` has that push's options, as JSON.
 /// The file `staff` gives it a staff rule.
-fn last_push(scripts: &str) -> String {
+pub fn last_push(scripts: &str) -> String {
     let (scratch, mut app, mut shown) = (Scratch::new(""), None::<v1::App>, String::new());
     for script in scripts.split(" => ") {
         scratch.run(&format!("{FUNCTIONS}{script}"));
@@ -70,7 +70,7 @@ fn every_key_is_obeyed_or_reported_with_its_line() {
             "error & :6: privileged & :7: imgae: this key is not known",
         ),
         ("web 'healthcheck: {tset: x}'", "error & tset"),
-        ("put p/compose.yaml 'services: {a: {build: .}}'", "error & docker build"),
+        ("put p/compose.yaml 'services: {a: {build: .}}'", "error & is not among the pushed files"),
         (r#"web 'extra_hosts: ["a:192.0.2.1", "b=[::1]"]'"#, "web/SCP_EXTRA_HOSTS:a=192.0.2.1 b=::1"),
         ("web 'extra_hosts: {a: 192.0.2.1}'", "web/SCP_EXTRA_HOSTS:a=192.0.2.1"),
         ("web 'extra_hosts: [a=host-gateway]'", "error & :5: extra_hosts"),

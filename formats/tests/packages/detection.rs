@@ -61,6 +61,10 @@ fn runtime_follows_the_entry_point() {
         ("pom.xml | target/shop.war", "target/shop.war"),
         ("go.mod | web/index.html", "Go & docker save"),
         (r#"index.html | package.json={"devDependencies":{"vite":"5"}}"#, "error & npm run build"),
+        (
+            r#"index.html | package.json={"scripts":{"build":"vite build"},"devDependencies":{"vite":"5"}}"#,
+            "runtime = node & npm run build & dist/ is served",
+        ),
         ("notes.txt", "no runtime was detected & --runtime"),
         ("forge=\x7fELF", "error & forge is a program & --command ./forge"),
         (

@@ -2,6 +2,7 @@
 
 mod advisor;
 mod archives;
+mod builds;
 mod compose;
 mod configuration;
 mod descriptors;

@@ -21,6 +21,7 @@
 pub mod admin_only;
 pub mod baseline;
 pub mod cron;
+pub mod dockerfile;
 pub mod logins;
 pub mod order;
 pub mod persistence;

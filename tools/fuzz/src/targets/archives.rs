@@ -6,7 +6,9 @@ use std::{
     sync::Arc,
 };
 
-use scp_formats::{Limits, Settings, Upload, Workspace, prepare_upload, private, push::Plan};
+use scp_formats::{
+    Limits, Settings, Upload, Workspace, dockerfile::Recipe, prepare_upload, private, push::Plan,
+};
 use zip::CompressionMethod;
 
 use super::{file_set::FileSet, temporary_file};
@@ -24,6 +26,7 @@ pub const TARGET: Target = Target {
         ),
         Parser::new("image", image, || images().iter().map(FileSet::encode).collect()).accepting(2),
         Parser::new("image's user", account, account_seeds).accepting(3),
+        Parser::new("Dockerfile", dockerfile, dockerfile_seeds).accepting(1),
     ],
 };
 
@@ -37,6 +40,15 @@ pub fn push(archive: &[u8]) -> bool {
 
     drop(prepared.analyse(None));
     Plan::new(&prepared, None).is_ok() && prepared.write(io::sink()).is_ok()
+}
+
+fn dockerfile(bytes: &[u8]) -> bool {
+    Recipe { text: String::from_utf8_lossy(bytes).into_owned(), ..Recipe::default() }.plan().is_ok()
+}
+
+fn dockerfile_seeds() -> Seeds {
+    let text = "ARG V=1\nFROM a:${V:-2} AS b\nRUN --mount=target=/c cat <<E \\\n >d\ne\nE\nFROM b\nENV F=\"$V\"\nCOPY --from=0 [\"g*\", \".\"]\n";
+    vec![text.into()]
 }
 
 pub fn gzip(bytes: &[u8]) -> Vec<u8> {

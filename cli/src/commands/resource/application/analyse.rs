@@ -23,7 +23,7 @@ use crate::{
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A directory, ZIP, tar, WAR, JAR or Compose file, or a folder of such packages
+    /// A directory, ZIP, tar, WAR, JAR, Compose file or Dockerfile, or a folder of such packages
     package: PathBuf,
     /// A dump of its database, plain or compressed
     dump: Option<PathBuf>,
@@ -38,7 +38,7 @@ pub struct Args {
     folder: Option<bool>,
     #[command(flatten)]
     compose: super::compose::Options,
-    /// The value of a ((name)) in the manifest, or of a variable in a Compose file
+    /// The value of a ((name)) in the manifest, of a variable in a Compose file, or of a Dockerfile's ARG
     #[arg(long, value_name = "NAME=VALUE", value_parser = crate::quantity::assignment)]
     var: Vec<(String, String)>,
 }

@@ -101,7 +101,7 @@ impl Options {
         let has_options = self.registry_user.is_some() || self.registry_ca.is_some();
         if has_options && self.image.is_none() && !prepared.is_composed() {
             return Err(CliError::usage("there are options for a registry, but no image is pulled")
-                .remedy("add --image, or push a Compose file"));
+                .remedy("add --image, or push a Compose file or a Dockerfile"));
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ const BAR_FROM_BYTES: u64 = 32 << 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A directory, ZIP, tar, WAR, JAR, OCI image archive or Compose file [default: the working directory]
+    /// A directory, ZIP, tar, WAR, JAR, OCI image archive, Compose file or Dockerfile [default: the working directory]
     path: Option<PathBuf>,
     #[command(flatten)]
     pull: pull::Options,
@@ -123,7 +123,7 @@ pub struct Args {
     /// A manifest.yml to use instead of the one in or beside the package
     #[arg(long, short = 'f', value_name = "FILE")]
     manifest: Option<PathBuf>,
-    /// The value of a ((name)) in the manifest, or of a variable in a Compose file
+    /// The value of a ((name)) in the manifest, of a variable in a Compose file, or of a Dockerfile's ARG
     #[arg(long, value_name = "NAME=VALUE", value_parser = quantity::assignment)]
     var: Vec<(String, String)>,
     /// A YAML file with such values

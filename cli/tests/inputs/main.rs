@@ -157,6 +157,11 @@ fn a_compose_file_becomes_one_application_with_a_managed_database() {
     play(&Options { count: 2, libvirt: true }, &["compose"]);
 }
 
+#[test]
+fn a_dockerfile_is_built_in_the_sandbox_and_its_steps_are_cached() {
+    play(&Options { count: 2, libvirt: true }, &["dockerfile"]);
+}
+
 /// Runs only with the slow tests.
 #[test]
 fn a_compose_update_replaces_containers_and_keeps_volumes() {

@@ -150,6 +150,14 @@ impl<'a> NewInstance<'a> {
         best.map(|(_, node)| node)
     }
 
+    /// Orders the nodes differently for each application, but always alike, so that a Dockerfile's build finds its cache.
+    fn distance_to(self, node: NodeId) -> u64 {
+        // An odd multiplier spreads ids that are close together.
+        const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+
+        (self.app.resource.id.0.as_u128() as u64 ^ node.0).wrapping_mul(SPREAD)
+    }
+
     /// Number of web instances of the same release on the node.
     fn mates_on(self, node: NodeId) -> usize {
         self.app.status.web_of(self.release).filter(|(_, instance)| instance.node == node).count()
@@ -157,7 +165,7 @@ impl<'a> NewInstance<'a> {
 }
 
 impl<'a> Placeable<'a> for NewInstance<'a> {
-    type Rank = (bool, usize, usize, Reverse<u64>, NodeId);
+    type Rank = (bool, u64, usize, Reverse<u64>, NodeId);
     const SIZE_WORD: &'static str = "--memory";
 
     fn project(self) -> Option<scp_model::ProjectId> {
@@ -180,7 +188,9 @@ impl<'a> Placeable<'a> for NewInstance<'a> {
         let zones = status.web_of(self.release).filter_map(|(_, instance)| board.slot(instance.node));
         let zone_mates = zones.filter(|other| other.zone == slot.zone).count();
         let has_failed = status.failures.as_ref().is_some_and(|failures| failures.node == node);
-        (has_failed, self.mates_on(node), zone_mates, Reverse(slot.free.memory_mib), node)
+        let is_cached = self.job == Job::Build && self.template.program.builds_images();
+        let preference = if is_cached { self.distance_to(node) } else { self.mates_on(node) as u64 };
+        (has_failed, preference, zone_mates, Reverse(slot.free.memory_mib), node)
     }
 
     fn uses_added_disks(self, _: &Board<'a>) -> bool {

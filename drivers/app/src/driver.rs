@@ -231,7 +231,7 @@ impl Instances {
         replace(file, &contents)
     }
 
-    /// Deletes the logs of applications not in `apps` and the unpacked copies of archives not in `archives`,
+    /// Deletes the logs and build caches of applications not in `apps` and the unpacked copies of archives not in `archives`,
     /// unless an instance uses them. Also deletes the leftovers of absent instances. Blocks while it deletes.
     pub fn retain(&self, apps: &BTreeSet<ResourceId>, archives: &BTreeSet<Digest>) -> io::Result<()> {
         let abandoned = self.delete_abandoned();
@@ -257,6 +257,7 @@ impl Instances {
         }
 
         filesystem::retain_archives(&self.config, &archives)?;
+        filesystem::build_cache::retain(&self.config, &apps)?;
         plain::retain(&self.config, &archives, &plain_archives)?;
 
         let is_gone = |name: &String| name.parse().is_ok_and(|app| !apps.contains(&app));

@@ -9,6 +9,7 @@
 //!  RUN/unpacked/DIGEST.KIND.lock   the lock for unpacking; not empty: unpacked since the last boot
 //!  RUN/instances/APP.EPOCH/        spec.json, state, heartbeat, supervisor.{pid,log}, terminal.sock; the temporary disks disk/ and result/
 //!  …/APP.EPOCH/services/NAME/      the same for each service, in DATA and in RUN
+//!  RUN/build-caches/APP/           the [layers](crate::filesystem::build_cache) of its Dockerfiles
 //!  RUN/city.json
 //!  RUN/proxy.sock                  where `scpd` forwards the requests of builds to the outbound proxy
 //! ```

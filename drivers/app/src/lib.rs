@@ -17,7 +17,7 @@
 //! | `filesystem` | its disk, root directory and copy of the code |
 //! | `account` | the user that an image names |
 //! | `runtime` | the command and configuration for each runtime |
-//! | `supervisor` | runs, checks and restarts the process |
+//! | `supervisor` | runs, checks and restarts the process; builds Dockerfiles |
 //! | `job` | work on tenants' files, in processes of its own |
 //! | `logs` | writes, masks and merges log lines |
 //! | `spool` | the files of the mail queue |

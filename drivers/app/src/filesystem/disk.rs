@@ -57,7 +57,7 @@ pub(crate) fn needs_new_disk(paths: &Paths) -> bool {
 }
 
 /// Whether the file system at `mount_point` has counted an error or a warning. `None` if its device is not found.
-fn has_ext4_problems(mount_point: &Path) -> Option<bool> {
+pub(super) fn has_ext4_problems(mount_point: &Path) -> Option<bool> {
     let device = rustix::fs::stat(mount_point).ok()?.st_dev;
     let major = rustix::fs::major(device);
     let minor = rustix::fs::minor(device);

@@ -17,13 +17,16 @@ use rustix::{
 use scp_host::file::names;
 use scp_model::ResourceId;
 
-use super::unpacked::{archives_dir, first_id_in};
+use super::{
+    build_cache,
+    unpacked::{archives_dir, first_id_in},
+};
 use crate::{Instances, layout::read_json};
 
 /// The unit in which `stat` counts blocks.
 const SECTOR_BYTES: u64 = 512;
 
-/// A mounted temporary disk of an application: an instance's files, a build's result, or an unpacked archive.
+/// A mounted temporary disk of an application: an instance's files, a build's result or cache, or an unpacked archive.
 pub struct AppDisk {
     pub app: ResourceId,
     /// Identifies the disk for as long as it, or its ballast, exists.
@@ -84,6 +87,7 @@ impl Instances {
             let Some(first_id) = read_json::<u32>(&ids.join(name))? else { continue };
             let own = unpacked.iter().filter(|archive| first_id_in(archive) == Some(first_id));
             places.extend(own.map(|archive| (app, archives.join(archive))));
+            places.push((app, build_cache::dir_of(&self.config, app)));
         }
         Ok(places.into_iter().filter_map(|(app, at)| AppDisk::open(app, &at)).collect())
     }

@@ -10,6 +10,7 @@
 //! ```
 //! All of it is prepared before a process of this instance runs.
 
+pub(crate) mod build_cache;
 pub(crate) mod container;
 mod disk;
 pub(crate) mod growth;

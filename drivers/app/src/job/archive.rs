@@ -38,7 +38,7 @@ impl Budget {
         Self { mib_max, bytes: 0 }
     }
 
-    fn charge(&mut self, bytes: u64) -> io::Result<()> {
+    pub(super) fn charge(&mut self, bytes: u64) -> io::Result<()> {
         self.bytes = self.bytes.saturating_add(bytes.max(BLOCK_BYTES));
         if self.bytes > self.mib_max << 20 {
             return Err(io::Error::other(format!("its files are larger than {} MiB", self.mib_max)));
@@ -150,7 +150,7 @@ fn create_in(parent: &Path, entry: &mut Entry<impl Read>, path: &Path, kind: Kin
     Ok(())
 }
 
-fn create(entry: &mut Entry<impl Read>, path: &Path) -> io::Result<()> {
+pub(super) fn create(entry: &mut Entry<impl Read>, path: &Path) -> io::Result<()> {
     let target = entry.link_name()?.unwrap_or_default().into_owned();
     match entry.header().entry_type() {
         EntryType::Directory if fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir()) => Ok(()),

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use scp_formats::dockerfile::architecture;
 use scp_host::context::Context;
 use scp_model::app::{pull::REFERENCE_FILE, service::Service};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -135,14 +136,6 @@ impl Descriptor {
     }
 }
 
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
-}
-
 fn parse<T: DeserializeOwned>(layout: &Tree, path: &str) -> io::Result<T> {
     serde_json::from_str(&layout.read(path).context(path)?).context(path)
 }
@@ -185,6 +178,11 @@ pub(crate) fn describe(layout: &Tree) -> io::Result<(Parts, ImageConfig)> {
     }
 
     Ok((parts, config.unwrap_or_default()))
+}
+
+/// An image's whole configuration, as JSON.
+pub(crate) fn configuration_text(layout: &Tree) -> io::Result<String> {
+    layout.read(find_parts(layout)?.config)
 }
 
 /// Applies an image's layers to a new directory. Returns the [`ImageConfig`] as JSON.

@@ -2,6 +2,7 @@
 //! share, and its memory is returned when it ends.
 
 mod archive;
+pub(crate) mod copy;
 pub(crate) mod image;
 mod local;
 mod logins;
@@ -51,6 +52,8 @@ pub(crate) enum Job {
     ApplyOwnedLayers(Transfer),
     /// Packs a directory into a zstd-compressed tar archive.
     Pack(Transfer),
+    Gather(copy::Gather),
+    Place(copy::Place),
     MountShare(MountShare),
     /// Fills a share's directory with its initial files, without mounting it. If the path is a regular file,
     /// it is left unchanged.
@@ -109,6 +112,8 @@ pub(crate) fn main(job: &str) -> io::Result<()> {
         Job::ApplyLayers(transfer) => image::apply_layers(&transfer, archive::Kind::Layer),
         Job::ApplyOwnedLayers(transfer) => image::apply_layers(&transfer, archive::Kind::OwnedLayer),
         Job::Pack(transfer) => archive::pack(&transfer).map(|()| String::new()),
+        Job::Gather(gather) => gather.run(),
+        Job::Place(place) => place.run().map(|()| String::new()),
         Job::MountShare(mount) => mount.run().map(|()| String::new()),
         Job::SeedShare(mount) => mount.seed_only().map(|()| String::new()),
         Job::TakeOver(files) => files.run().map(|()| String::new()),

@@ -7,7 +7,7 @@ use scp_model::app::{
 };
 
 use super::{Launch, Site, java};
-use crate::{filesystem::image_dir, tree::Tree};
+use crate::{filesystem::image_dir, supervisor::dockerfile::images_to_pull, tree::Tree};
 
 /// The file in which `build-image.sh` leaves the last message of a pull.
 const PULL_ERRORS: &str = "tmp/pull-errors";
@@ -150,8 +150,9 @@ pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &m
     if program.is_composed() {
         // The first argument after the script becomes `$0`.
         launch.process.arguments.push("sh".into());
-        for image in program.images() {
-            launch.process.arguments.extend([image.to_owned(), image_dir(image)]);
+        for image in images_to_pull(site.spec, &site.files.package)? {
+            let dir = image_dir(&image);
+            launch.process.arguments.extend([image, dir]);
         }
     }
 

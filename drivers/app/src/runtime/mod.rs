@@ -12,6 +12,7 @@ use std::{collections::BTreeMap, io};
 use rustix::process::Signal;
 use scp_model::app::{
     PORT, Program, Runtime,
+    dockerfile::PORT_OF_IMAGE_VARIABLE,
     order::{EnsureInstance, Work},
     persistence::FRONT_PORT,
     pull,
@@ -360,6 +361,7 @@ fn prepare_service(site: &Site, service: &Service, launch: &mut Launch) -> io::R
     });
 
     if let Some(port) = service.http_port {
+        let port = port_of_image(site, &mut launch.process.environment, port);
         let prefix = site.prefix.clone();
         let static_dirs = site.static_dirs.clone();
         launch.port = port;
@@ -367,6 +369,18 @@ fn prepare_service(site: &Site, service: &Service, launch: &mut Launch) -> io::R
     }
 
     Ok(())
+}
+
+/// The port of a service whose Dockerfile exposes none: that of `PORT` or of its base image, or else `stated`.
+fn port_of_image(site: &Site, environment: &mut BTreeMap<String, String>, stated: u16) -> u16 {
+    if !environment.contains_key(PORT_OF_IMAGE_VARIABLE) {
+        return stated;
+    }
+
+    let exposed = || exposed_port(site.files.image.as_ref()?, &site.spec.order.program);
+    let port = environment.get("PORT").and_then(|port| port.parse().ok()).or_else(exposed).unwrap_or(stated);
+    environment.insert("PORT".into(), port.to_string());
+    port
 }
 
 fn entry_point(image: Option<&ImageConfig>) -> io::Result<Vec<String>> {

@@ -8,6 +8,7 @@
 pub(crate) mod city;
 pub(crate) mod comparison;
 pub(crate) mod dns;
+pub(crate) mod dockerfile;
 mod earlier_roots;
 mod front;
 pub(crate) mod fuzz;
@@ -339,7 +340,7 @@ fn outcome(exit_code: i32, why: Text) -> InstanceRun {
     }
 }
 
-async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun> {
+async fn build(instance: &Arc<Instance>, prepared: &Prepared) -> io::Result<InstanceRun> {
     let spec = &instance.spec;
     let limit = instance.spec.config.limits.build_time;
     let mut running = prepared.sandbox.start(&prepared.launch.process).await?;
@@ -355,6 +356,7 @@ async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceR
 
     if exit.code == 0 {
         prepared.sandbox.kill_processes().await;
+        dockerfile::build(instance, &prepared.launch).await?;
         let code = instance.paths.root().join(relative(CODE_DIR)?);
         pack_result(instance, code).await.context("cannot pack the build's result")?;
     }

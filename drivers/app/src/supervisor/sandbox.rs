@@ -8,7 +8,7 @@ use std::{
     fmt::Display,
     io,
     os::{fd::OwnedFd, unix::fs::fchown},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -39,6 +39,7 @@ const KILLED_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) struct Sandbox {
     instance: Arc<Instance>,
+    name: String,
     first: Pid,
     first_fd: pipe::Receiver,
     /// Whether the first process is the application's.
@@ -113,15 +114,27 @@ impl Sandbox {
         binds: Vec<Bind>,
         entry_point: Option<&Process>,
     ) -> io::Result<Self> {
+        Self::create_at(instance, instance.paths.sandbox.clone(), instance.paths.root(), binds, entry_point)
+            .await
+    }
+
+    /// Like [`Self::create`], with another name and root directory than the instance's.
+    pub(super) async fn create_at(
+        instance: &Arc<Instance>,
+        name: String,
+        root: PathBuf,
+        binds: Vec<Bind>,
+        entry_point: Option<&Process>,
+    ) -> io::Result<Self> {
         let order = &instance.spec.order;
         let paths = &instance.paths;
         let custom = Custom {
-            name: paths.sandbox.clone(),
+            name: name.clone(),
             hostname: instance.spec.hostname().to_owned(),
             first_id: instance.spec.first_id,
             memory_mib: order.memory_mib,
             vcpus: order.vcpus.max(1),
-            root: paths.root(),
+            root,
             binds,
             network: network::sandbox_path(order),
             first_process: vec![format!("{PLATFORM_DIR}/init"), "-P".into()],
@@ -138,6 +151,7 @@ impl Sandbox {
         let root = Tree::rooted(Path::new(&format!("/proc/{}/root", first.as_raw_nonzero())), None)?;
         Ok(Self {
             instance: instance.clone(),
+            name,
             first,
             first_fd: watch(first)?,
             has_entry_point: entry_point.is_some(),
@@ -183,7 +197,7 @@ impl Sandbox {
         }
         let (output, capture) = log_pipe(&self.instance)?;
         self.capture.replace(Some(capture));
-        self.start_in(&self.instance.paths.sandbox, process, ProcessOutput::Pipe(output)).await
+        self.start_in(&self.name, process, ProcessOutput::Pipe(output)).await
     }
 
     /// Starts the image's entry point, which can run only once per sandbox. A second call never returns; it
@@ -196,7 +210,7 @@ impl Sandbox {
 
         let paths = &self.instance.paths;
         let status = reap(self.first)?;
-        paths.sandboxes.start_first(&paths.sandbox).await.context("cannot start the process")?;
+        paths.sandboxes.start_first(&self.name).await.context("cannot start the process")?;
         Ok(Running { sandbox: self, oom_kills: 0, status })
     }
 

@@ -162,6 +162,11 @@ fn the_other_ports_of_a_compose_file_get_routes_or_are_published() {
     play(&Options { count: 2, libvirt: true }, &["ports"]);
 }
 
+#[test]
+fn a_dockerfile_is_built_in_the_sandbox_and_its_steps_are_cached() {
+    play(&Options { count: 2, libvirt: true }, &["dockerfile"]);
+}
+
 /// Runs only with the slow tests.
 #[test]
 fn a_compose_update_replaces_containers_and_keeps_volumes() {

@@ -93,6 +93,7 @@ within() {
 . "$HERE/compose.sh"
 . "$HERE/ports.sh"
 . "$HERE/containers.sh"
+. "$HERE/dockerfile.sh"
 . "$HERE/runtimes.sh"
 . "$HERE/logins.sh"
 . "$HERE/office.sh"

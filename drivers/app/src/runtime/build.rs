@@ -12,6 +12,7 @@ use crate::{
     job::{Job, Transfer},
     layout::Spec,
     logs::Log,
+    supervisor::dockerfile::images_to_pull,
     tree::{Tree, remove_any},
 };
 
@@ -165,8 +166,9 @@ pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &m
     if program.is_composed() {
         // The first argument after the script becomes `$0`.
         launch.process.arguments.push("sh".into());
-        for image in program.images() {
-            launch.process.arguments.extend([image.to_owned(), image_dir(image)]);
+        for image in images_to_pull(site.spec, &site.files.package)? {
+            let dir = image_dir(&image);
+            launch.process.arguments.extend([image, dir]);
         }
     }
 

@@ -17,7 +17,6 @@ use scp_model::{
     node::Node,
     op::{EnsureMember, Role},
     resource::{Of, Resource},
-    unit::root::Software,
 };
 use scp_state::State;
 
@@ -49,6 +48,7 @@ impl Round<'_> {
         if self.state.level < Level::FIFTH {
             fact.health.has_unlogged_tables = false;
             fact.health.row_security.clear();
+            fact.health.created_schemas.clear();
         }
         if self.state.is_news(self.me, &fact) {
             self.queue_report(Report::Member(fact));
@@ -122,7 +122,7 @@ impl Round<'_> {
 }
 
 fn built_versions(state: &State, database: &Database) -> BTreeSet<String> {
-    let recipes = Software::Engine(database.engine).recipes();
+    let recipes = database.engine.recipes();
     recipes
         .filter(|recipe| state.root_archive(&(*recipe).into()).is_some())
         .map(|recipe| recipe.version.into())

@@ -38,13 +38,20 @@ pub(crate) fn policies(state: &State, me: NodeId) -> BTreeMap<ResourceId, BTreeM
                 Some(check) => check,
             };
 
+            // A name that leads to the bound database keeps leading there, also if a user has created a database of that name.
+            let accepted = app.accepted_logins();
+            let members = state.storage.databases.get(&binding.database);
+            let created = members.into_iter().flat_map(|members| members.created_schemas());
+            let created = created.filter(|name| !accepted.names.contains(name.as_str()));
+            let schemas = database.schemas.iter().chain(created).cloned().collect();
+
             let policy = LoginPolicy {
                 app: app.resource.id,
                 check,
-                accepted: app.accepted_logins(),
+                accepted,
                 unknown: status.unknown.values().map(|unknown| unknown.attempt.clone()).collect(),
                 is_scanned,
-                schemas: database.schemas.clone(),
+                schemas,
             };
             policies.entry(binding.database).or_default().insert(binding.user.clone(), policy);
         }

@@ -12,7 +12,7 @@ use scp_model::{
         status::{Instance, Release},
     },
     backoff::Backoff,
-    database::{BACKUP_RETENTION_MS, Database, DatabaseStatus, Member, MemberPhase},
+    database::{BACKUP_RETENTION_MS, Database, DatabaseStatus, Engine, Member, MemberPhase},
     message::{self, Message},
     node::Node,
     resource::Of,
@@ -97,6 +97,16 @@ impl State {
             (servers, !recipe.is_end_of_life(self.time))
         };
         software.recipes().max_by_key(rank)
+    }
+
+    /// Whether every server's release knows a major version of an engine.
+    pub(crate) fn knows_version(&self, engine: Engine, major: &str) -> bool {
+        engine.recipe(major).is_some_and(|recipe| recipe.is_buildable() || self.level >= Level::FIFTH)
+    }
+
+    /// Whether a database can get this version: the city can build it, or an administrator has added it.
+    pub fn offers_engine(&self, recipe: &Recipe) -> bool {
+        recipe.is_buildable() || self.level >= Level::FIFTH && self.root_archive(&recipe.into()).is_some()
     }
 
     fn root_uses(&self) -> Vec<RootUse<'_>> {
@@ -295,9 +305,7 @@ impl State {
     /// Whether the archive must be copied to every node that runs sandboxes, because database members do not
     /// fetch archives themselves.
     pub fn is_archive_for_all(&self, archive: ImageId) -> bool {
-        let is_engine = |name: &str| {
-            Recipe::named(name).is_some_and(|recipe| matches!(recipe.software, Software::Engine(_)))
-        };
+        let is_engine = |name: &str| Recipe::of_engine(name).is_some();
         let mut added = self.app_settings().roots.iter();
         if added.any(|(name, root)| root.archive == archive && is_engine(name.as_str())) {
             return true;

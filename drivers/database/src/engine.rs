@@ -323,6 +323,9 @@ pub(crate) fn blocking_stdio(stream: impl Into<OwnedFd>) -> io::Result<Stdio> {
     Ok(descriptor.into())
 }
 
+/// Logical databases by name, each with an id that differs if it is created again and has to be prepared again.
+pub(crate) type Schemas = BTreeMap<String, String>;
+
 #[async_trait]
 pub(crate) trait Engine: BackupSource {
     /// Creates an empty database.
@@ -427,6 +430,10 @@ pub(crate) trait Engine: BackupSource {
     fn asked(&self) -> Option<Asked>;
     /// Reconciles the users with their password verifiers, the databases and their extensions.
     async fn settle(&self, asked: &EnsureMember) -> io::Result<()>;
+    /// Lists the logical databases that users can use.
+    async fn schemas(&self) -> io::Result<Schemas>;
+    /// Does for a logical database that a user has created what [`Engine::settle`] does for a requested one, except for extensions.
+    async fn prepare_schema(&self, schema: &scp_model::Name, asked: &EnsureMember) -> io::Result<()>;
     /// Rejects writes while the disk is nearly full, to keep the existing data intact.
     async fn guard(&self, is_full: bool) -> io::Result<()>;
     /// Whether a newly started primary is ready for clients' first commits.

@@ -19,14 +19,14 @@ use std::{
 use regex::bytes::Regex;
 use scp_host::lock;
 use scp_model::{
-    ResourceId,
+    Name, ResourceId,
     app::{
         Binding,
         logins::{
             ClientLogin, LOGINS_MAX, LoginAttempt, LoginCheck, LoginPolicy, Logins, SeenLogins, clipped,
         },
     },
-    database::endpoint::Endpoints,
+    database::{NAMES_MAX, endpoint::Endpoints, names::is_reserved},
 };
 use tokio::{
     sync::{Notify, watch},
@@ -124,6 +124,8 @@ pub(crate) struct Gate {
     journal: Arc<Journal>,
     /// Set if the database had no tables at the login: what the session uses, and nothing states.
     installer: Option<LoginAttempt>,
+    /// The databases that this session has created, or found at the engine. The policy lists them only some seconds later.
+    created: BTreeSet<Name>,
 }
 
 fn policy_of<'a>(endpoints: &'a Endpoints, binding: &Binding) -> Option<&'a LoginPolicy> {
@@ -146,7 +148,14 @@ impl Gate {
 
         let policy = policy.or_else(|| binding.accepts_any_login.then(any_login))?;
         let journal = route.clients.journal();
-        Some(Self { binding, policy, known: route.known.clone(), journal, installer: None })
+        Some(Self {
+            binding,
+            policy,
+            known: route.known.clone(),
+            journal,
+            installer: None,
+            created: BTreeSet::new(),
+        })
     }
 
     pub(crate) fn check(&self) -> LoginCheck {
@@ -208,8 +217,35 @@ impl Gate {
 
     /// Whether the name selects another database that really exists. If any login is accepted, no name does.
     pub(crate) fn is_other_schema(&self, name: &str) -> bool {
-        let exists = self.policy.schemas.iter().any(|schema| schema.as_str() == name);
+        let endpoints = self.known.borrow().clone();
+        let listed = &policy_of(&endpoints, &self.binding).unwrap_or(&self.policy).schemas;
+        let exists = listed.iter().chain(&self.created).any(|schema| schema.as_str() == name);
         exists && name != self.binding.schema.as_str() && !self.check().accepts_any()
+    }
+
+    /// Returns a name that leads nowhere so far. The caller queries the engine for it, and calls [`Self::add_schema`] if it exists.
+    pub(crate) fn unknown_name(&self, name: &str) -> Option<Name> {
+        let attempt = LoginAttempt { login: None, name: self.foreign_name(name) };
+        if self.accepts(&attempt) || is_reserved(name) { None } else { Name::new(name).ok() }
+    }
+
+    pub(crate) fn add_schema(&mut self, name: Name) {
+        if self.created.len() < NAMES_MAX {
+            self.created.insert(name);
+        }
+    }
+
+    /// The database that a statement means by this name. A name that leads to the binding's database keeps leading there, because a
+    /// new database of that name would hide the application's data.
+    pub(crate) fn real_name(&self, name: Name) -> Name {
+        let Some(foreign) = self.foreign_name(name.as_str()) else { return name };
+        let attempt = LoginAttempt { login: None, name: Some(foreign) };
+        let exists = self.policy.schemas.contains(&name);
+        if !exists && (self.installer.is_some() || self.accepts(&attempt)) {
+            self.binding.schema.clone()
+        } else {
+            name
+        }
     }
 
     /// The parts of an attempt that are not accepted at this moment.

@@ -20,6 +20,7 @@ mod client;
 mod config;
 mod convert;
 mod copies;
+mod created;
 mod events;
 mod health;
 mod history;
@@ -521,6 +522,17 @@ impl Engine for MariaDb {
         let commits = if is_ready { users::Commits::Complete } else { users::Commits::WaitForReplica };
         tokio::select! {
             done = users::settle(&self.here, asked, commits) => done,
+            () = self.hurry() => Ok(()),
+        }
+    }
+
+    async fn schemas(&self) -> io::Result<crate::engine::Schemas> {
+        created::list(&self.here).await
+    }
+
+    async fn prepare_schema(&self, schema: &scp_model::Name, asked: &EnsureMember) -> io::Result<()> {
+        tokio::select! {
+            done = created::prepare(&self.here, schema, asked) => done,
             () = self.hurry() => Ok(()),
         }
     }

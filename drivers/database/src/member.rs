@@ -14,6 +14,7 @@
 //! - A member with outdated data (see [`sequence`]) accepts no writes and reports no position until it is cloned again.
 //! - A former primary's diverged transactions are saved before they are discarded.
 
+mod created;
 mod disk;
 mod dormant;
 mod lead;
@@ -55,8 +56,8 @@ use tokio::{
 
 pub(crate) use self::thread::MemberThread;
 use self::{
-    disk::DiskState, monitor::Monitor, pace::Pace, replica::Outage, sequence::Sequence, tuning::Tuning,
-    watchdog::Watchdog,
+    created::CreatedSchemas, disk::DiskState, monitor::Monitor, pace::Pace, replica::Outage,
+    sequence::Sequence, tuning::Tuning, watchdog::Watchdog,
 };
 use crate::{
     backup::{Keeper, Standby},
@@ -99,6 +100,7 @@ struct RunningMember {
     is_engine_settled: bool,
     /// See [`MemberHealth::has_unlogged_tables`].
     has_unlogged_tables: bool,
+    created: CreatedSchemas,
     /// The member's role in the last iteration of its loop.
     role: Role,
     /// When this member, whose log may lack acknowledged commits, halted so that the members' log positions
@@ -168,6 +170,7 @@ impl RunningMember {
             settle_at: Instant::now(),
             is_engine_settled: false,
             has_unlogged_tables: false,
+            created: CreatedSchemas::default(),
             role: Role::Halted,
             compared_since: None,
             outage: None,
@@ -210,6 +213,7 @@ impl RunningMember {
             self.standby = None;
             self.is_outdated = false;
             self.has_unlogged_tables = false;
+            self.created = CreatedSchemas::default();
         }
 
         self.read_note(order)?;
@@ -306,6 +310,7 @@ impl RunningMember {
             is_unverified: self.note.as_ref().is_some_and(|note| note.is_unverified),
             has_unlogged_tables: self.has_unlogged_tables,
             row_security: self.engine.as_ref().map(|engine| engine.row_security()).unwrap_or_default(),
+            created_schemas: self.created.names.clone(),
             ..self.monitor.health()
         }
     }
@@ -544,6 +549,7 @@ impl RunningMember {
 
         self.tune(engine, order).await;
         self.settle(engine, order).await;
+        self.created.reconcile(engine, order).await;
 
         // Poll again if the last poll is outdated, because `Followers` assumes that the position is current.
         if seen.is_replica || polled_at.elapsed() > pace::HURRIED { engine.inspect().await } else { Ok(seen) }
@@ -559,6 +565,7 @@ impl RunningMember {
 
         // One part of the spec that cannot be applied is no reason to skip the rest.
         self.warning = engine.settle(order).await.err().map(|error| error.to_string());
+        self.created.invalidate();
         match self.warning {
             None => {
                 self.settled = order.generation;

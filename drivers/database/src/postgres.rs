@@ -10,13 +10,13 @@ mod catch_up;
 mod config;
 mod convert;
 mod copy;
+mod created;
 mod extensions;
 mod health;
 pub(crate) mod history;
 mod preload;
 mod readers;
 mod routines;
-mod script_guard;
 mod settings;
 mod sort_order;
 mod standby;
@@ -49,13 +49,13 @@ use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::admission::BoundLogin;
 use crate::engine::{
-    ADMIN, Engine, LOOK_EVERY, LeftOver, Mode, Replay, Seen, Site, UPSTREAM_PORT, vitals::STATEMENT_TIMEOUT,
-    write_settings,
+    ADMIN, Engine, LOOK_EVERY, LeftOver, Mode, Replay, Schemas, Seen, Site, UPSTREAM_PORT,
+    vitals::STATEMENT_TIMEOUT, write_settings,
 };
 
 const PORT: u16 = 5432;
 /// The role that owns all objects that users create, so that any user can be dropped.
-const OWNERS: &str = "scp_owners";
+pub(crate) const OWNERS: &str = "scp_owners";
 /// The group of the roles that a dump has created. They have only the dump's grants.
 const RESTRICTED: &str = "scp_restricted";
 /// The group of the read-only users.
@@ -126,10 +126,6 @@ impl Postgres {
 
     fn program(&self, name: &str) -> String {
         programs(&self.site.programs.version).join(name).to_string_lossy().into_owned()
-    }
-
-    fn extensions_dir(&self) -> PathBuf {
-        extensions_dir(&self.site.programs.root, &self.site.programs.version)
     }
 
     fn data(&self) -> PathBuf {
@@ -534,6 +530,14 @@ impl Engine for Postgres {
             outcome = outcome.and(self.settle_extensions(schema, asked).await);
         }
 
-        outcome
+        outcome.and(self.allow_new_schemas().await)
+    }
+
+    async fn schemas(&self) -> io::Result<Schemas> {
+        self.list_schemas().await
+    }
+
+    async fn prepare_schema(&self, schema: &Name, _: &EnsureMember) -> io::Result<()> {
+        self.prepare_created(schema).await
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use scp_model::{database::Engine, unit::root::Software};
+use scp_model::database::Engine;
 
 /// The directory in which a server links the root file systems that it has unpacked.
 pub const ROOTS: &str = "/run/scp/roots";
@@ -14,7 +14,7 @@ const LOADER: &str = "ld-linux-x86-64.so.2";
 pub fn postgres_program(program: &str, version: Option<&str>) -> Command {
     let is_installed =
         |version: &str| Path::new("/usr/lib/postgresql").join(version).join("bin").join(program).exists();
-    for recipe in Software::Engine(Engine::Postgres).recipes().rev() {
+    for recipe in Engine::Postgres.recipes().rev() {
         if is_installed(recipe.version) {
             break;
         }

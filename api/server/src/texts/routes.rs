@@ -207,6 +207,7 @@ scp_model::catalogue! {
     has_no_backup_yet_one(text) = "{text} has no backup yet. One is made now by";
     point_in_time_before_was(text, value) = "that point in time is before {text} was restored, at {value}. Earlier moments are in the backup targets";
 
+    engine_comes_from_image(name) = "{name} comes from an image, which an administrator adds first";
     offered_in_versions(value, detail) = "{value} is offered in the versions {detail}";
 
     login_user_of_app(user, app) = "{user} is the login of the application {app}, which would lose its database";

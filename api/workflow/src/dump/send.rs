@@ -10,7 +10,7 @@ use std::{
 
 use scp_client::shell::quoted;
 use scp_formats::dump::{self, DumpError, Engine, Options, Report};
-use scp_model::texts::nothing_imported;
+use scp_model::{database::extensions, texts::nothing_imported};
 
 use super::{
     Load, Purpose,
@@ -104,8 +104,13 @@ impl Import<'_> {
         psql.args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1"]);
         psql.args(["--command", &format!("BEGIN; SET client_min_messages = warning; {first}")]);
 
-        if !report.extensions.is_empty() {
-            psql.args(extension_checks(&report.extensions).iter().flat_map(|sql| ["--command", sql]));
+        // A project's description lacks the extensions that an application has installed, so its dump installs those.
+        let mut checked = report.extensions.clone();
+        if self.load.purpose == Purpose::Restore {
+            checked.retain(|name| extensions::untrusted().all(|untrusted| untrusted != name.as_str()));
+        }
+        if !checked.is_empty() {
+            psql.args(extension_checks(&checked).iter().flat_map(|sql| ["--command", sql]));
         }
 
         let commit = |input: &mut dyn Write, executed: &mpsc::Receiver<()>| {

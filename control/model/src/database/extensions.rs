@@ -5,15 +5,22 @@ use std::collections::BTreeSet;
 
 use crate::Name;
 
-/// Allowed by default: the extensions that PostgreSQL marks as trusted, and common ones that only add types,
-/// functions and indexes.
-const BUILT_IN: &str = "
-    bloom btree_gin btree_gist citext cube dict_int earthdistance fuzzystrmatch hstore intarray isn lo ltree
-    pg_stat_statements pg_trgm pgcrypto plpgsql postgis postgis_raster postgis_topology seg tablefunc tcn tsm_system_rows
-    tsm_system_time unaccent uuid-ossp vector";
+/// The extensions that PostgreSQL marks as trusted, which every owner can install.
+const TRUSTED: &str = "
+    btree_gin btree_gist citext cube dict_int fuzzystrmatch hstore intarray isn lo ltree pg_trgm pgcrypto plpgsql seg
+    tablefunc tcn tsm_system_rows tsm_system_time unaccent uuid-ossp";
+/// Common extensions that need the superuser, although they only add types, functions and indexes.
+const UNTRUSTED: &str =
+    "bloom earthdistance pg_stat_statements postgis postgis_raster postgis_topology vector";
 
+/// The extensions that are allowed by default, in alphabetical order.
 pub fn built_in() -> impl Iterator<Item = &'static str> {
-    BUILT_IN.split_whitespace()
+    TRUSTED.split_whitespace().chain(untrusted()).collect::<BTreeSet<_>>().into_iter()
+}
+
+/// The extensions that are allowed by default, and that only the platform can install.
+pub fn untrusted() -> impl Iterator<Item = &'static str> {
+    UNTRUSTED.split_whitespace()
 }
 
 /// Whether an extension is allowed by default or is in `added`, the administrator's additions.

@@ -100,6 +100,9 @@ pub struct MemberHealth {
     /// What the primary found when it last applied the database's spec.
     #[serde(default, with = "Since::<5>")]
     pub row_security: RowSecurity,
+    /// The logical databases of a primary that its users have created, and that the spec does not name.
+    #[serde(default, with = "Since::<5>")]
+    pub created_schemas: BTreeSet<Name>,
 }
 
 /// The logical databases that have row security and restricted roles, each with some of those roles.

@@ -36,7 +36,7 @@ use crate::{
     Digest, Epoch, Name, NodeId, ResourceId, Resources, Since, Timestamp,
     network::IpRange,
     settings::region::RegionSettings,
-    unit::root::{Recipe, Software},
+    unit::root::{ADDED_ENGINES, Recipe, Software},
 };
 
 /// Maximum number of members. With three, a database can lose one and still commit each transaction on two servers.
@@ -87,9 +87,20 @@ impl Engine {
         version.match_indices('.').nth(numbers - 1).map_or(version, |(end, _)| &version[..end])
     }
 
-    /// The recipe for building the root file system in which this major version of the engine runs.
+    /// All major versions of the engine, oldest first, including those that an administrator has to add.
+    pub fn recipes(self) -> impl DoubleEndedIterator<Item = &'static Recipe> {
+        let software = Software::Engine(self);
+        software.recipes().chain(ADDED_ENGINES.iter().filter(move |recipe| recipe.software == software))
+    }
+
+    /// The major versions after this one.
+    pub fn recipes_after(self, major: &str) -> impl Iterator<Item = &'static Recipe> {
+        self.recipes().skip_while(move |recipe| recipe.version != major).skip(1)
+    }
+
+    /// The recipe of the root file system in which this major version of the engine runs.
     pub fn recipe(self, major: &str) -> Option<&'static Recipe> {
-        Software::Engine(self).recipes().find(|recipe| recipe.version == major)
+        self.recipes().find(|recipe| recipe.version == major)
     }
 
     /// The engine's standard port. The next higher port serves read-only connections.
@@ -437,6 +448,12 @@ impl DatabaseStatus {
     pub fn has_unlogged_tables(&self) -> bool {
         let primary = self.primary.and_then(|node| self.members.get(&node));
         primary.is_some_and(|member| member.health.has_unlogged_tables)
+    }
+
+    /// The logical databases that users have created by SQL, as the primary has last reported them.
+    pub fn created_schemas(&self) -> impl Iterator<Item = &Name> {
+        let primary = self.primary.or(self.former).and_then(|node| self.members.get(&node));
+        primary.into_iter().flat_map(|member| &member.health.created_schemas)
     }
 
     /// Whether the database was in use and no server has any of its data left.

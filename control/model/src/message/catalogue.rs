@@ -306,6 +306,7 @@ crate::catalogue! {
 
     // Versions and upgrades of databases.
     unknown_version(product, version) = "there is no {product} {version}";
+    engine_is_in_use(name) = "a database or its backups need {name}";
     already_newest_version(product, version) = "it has {product} {version}, which is the newest version";
     upgrade_target_invalid(product, version, targets) =
         "it has {product} {version}, and can be upgraded to {targets}";

@@ -125,6 +125,10 @@ pub const RECIPES: [Recipe; 15] = [
     engine(Engine::Mysql, "11.8", Suite::Trixie, "2028-06"),
 ];
 
+/// The engines that no Debian release has, which the city cannot build. An administrator adds each from an image that has its
+/// programs where Debian's packages have them. The suite is that of the stock image.
+pub const ADDED_ENGINES: [Recipe; 1] = [engine(Engine::Postgres, "18", Suite::Trixie, "2030-11")];
+
 /// The Debian packages of a runtime or database engine; `{v}` stands for its version. The first package is
 /// the one that carries that version.
 const fn package_list(software: Software) -> &'static str {
@@ -158,6 +162,15 @@ pub fn packages(software: Software, version: &str) -> Vec<String> {
 impl Recipe {
     pub fn named(name: &str) -> Option<&'static Self> {
         RECIPES.iter().find(|recipe| name.strip_prefix(recipe.software.prefix()) == Some(recipe.version))
+    }
+
+    /// The engine of a root's name, whether the city can build it or not.
+    pub fn of_engine(name: &str) -> Option<&'static Self> {
+        Engine::ALL.into_iter().flat_map(Engine::recipes).find(|recipe| recipe.name().as_str() == name)
+    }
+
+    pub fn is_buildable(&self) -> bool {
+        RECIPES.contains(self)
     }
 
     pub fn name(&self) -> Name {
@@ -361,6 +374,9 @@ mod tests {
         let ruby = Recipe::named("ruby3.1").unwrap();
         assert_eq!(["3.1", "3.1.2", "3.13.0"].map(|it| ruby.has_version(it)), [true, true, false]);
         assert_eq!(Recipe::named("php8.3"), None);
+        assert!(
+            Recipe::named("postgres18").is_none() && !Recipe::of_engine("postgres18").unwrap().is_buildable()
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Validates the city's settings for applications.
 
 use scp_model::{
-    Level, Name, Rejection, app::settings::AppSettings, site::check_host, texts, unit::root::Recipe,
+    Level, Name, Rejection, app::settings::AppSettings, message, site::check_host, texts, unit::root::Recipe,
 };
 
 use super::{
@@ -62,6 +62,17 @@ fn roots(state: &State, asked: &AppSettings) -> Result<(), Rejection> {
                 "runtime",
                 format!("the archive of {name} was not uploaded, or has expired"),
             ));
+        }
+    }
+
+    // Nothing replaces an engine that the city cannot build.
+    for name in state.app_settings().roots.keys().filter(|name| !asked.roots.contains_key(*name)) {
+        if let Some(recipe) = Recipe::of_engine(name.as_str())
+            && !recipe.is_buildable()
+            && state.level >= Level::FIFTH
+            && state.roots_in_use().iter().any(|root| root.name == *name)
+        {
+            return Err(message::engine_is_in_use(name).invalid("runtime"));
         }
     }
 

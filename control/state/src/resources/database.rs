@@ -36,7 +36,9 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
 
     names_fit(&asked)?;
     settings_fit(&asked)?;
-    if let Some(version) = asked.version.as_ref().filter(|version| asked.engine.recipe(version).is_none()) {
+    if let Some(version) =
+        asked.version.as_ref().filter(|version| !state.knows_version(asked.engine, version))
+    {
         return Err(message::unknown_version(asked.engine.product(), version).invalid("version"));
     }
 

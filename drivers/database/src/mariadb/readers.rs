@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, io};
 
-use scp_model::op::EnsureMember;
+use scp_model::{Name, op::EnsureMember};
 
 use super::{
     client::{Client, Line, column, quoted, quoted_name},
@@ -33,7 +33,7 @@ pub(super) async fn settle(
     restricted: &BTreeSet<String>,
 ) -> io::Result<()> {
     let readers = members(client, READER).await?;
-    let mut changes = shared_grants(client, order).await?;
+    let mut changes = shared_grants(client, order, &order.schemas).await?;
 
     for user in order.read_only_users.iter().filter(|user| !readers.contains(user.as_str())) {
         let name = quoted(user.as_str());
@@ -78,7 +78,11 @@ pub(super) async fn end_sessions(client: &Client) -> io::Result<()> {
 }
 
 /// The statements that give the role and the heir their privileges in new logical databases.
-async fn shared_grants(client: &Client, order: &EnsureMember) -> io::Result<Vec<String>> {
+pub(super) async fn shared_grants(
+    client: &Client,
+    order: &EnsureMember,
+    schemas: &BTreeSet<Name>,
+) -> io::Result<Vec<String>> {
     let granted = names(client, &format!("SELECT Db AS name FROM mysql.db WHERE User = '{READER}'")).await?;
     let mut statements = Vec::new();
     if granted.is_empty() {
@@ -94,7 +98,7 @@ async fn shared_grants(client: &Client, order: &EnsureMember) -> io::Result<Vec<
         ]);
     }
 
-    let schemas = order.schemas.iter().map(|schema| pattern(schema.as_str()));
+    let schemas = schemas.iter().map(|schema| pattern(schema.as_str()));
     for schema in schemas.filter(|schema| !granted.contains(schema)).map(|schema| quoted_name(&schema)) {
         statements.push(format!("GRANT ALL ON {schema}.* TO {HEIR}@'%'"));
         statements.push(format!("GRANT SELECT, SHOW VIEW ON {schema}.* TO {READER}"));

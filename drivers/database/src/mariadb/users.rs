@@ -21,7 +21,8 @@ use crate::{engine::ADMIN, reach::RESTRICTED_SOURCE};
 /// A role without privileges, which marks the accounts that have only a dump's grants.
 pub(super) const RESTRICTED: &str = "scp_restricted";
 /// The routines in the database `mysql` that owners may call.
-const PROCEDURES: [(&str, &str); 6] = [
+const PROCEDURES: [(&str, &str); 7] = [
+    ("scp_allow_database", include_str!("grants/allow_database.sql")),
     ("scp_check_grantor", include_str!("grants/check.sql")),
     ("scp_end_application_sessions", include_str!("grants/end_sessions.sql")),
     ("scp_grant", include_str!("grants/grant.sql")),

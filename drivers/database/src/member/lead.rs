@@ -115,7 +115,7 @@ impl RunningMember {
         self.has_unlogged_tables = unlogged.is_some();
         let disk_warning = self.watch_disk(engine, order).await?;
         let warning = disk_warning.or(unsettled).or(unlogged).or(backup_warning).or(update_warning);
-        let warning = warning.or_else(|| engine.advice());
+        let warning = warning.or_else(|| self.created.warning.clone()).or_else(|| engine.advice());
         Ok(MemberRun::Serving { settled: self.settled, warning, level, lost, backup })
     }
 

@@ -5,7 +5,7 @@ use std::{fs, io, process::Stdio};
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tokio_postgres::Client;
 
-use super::{Postgres, column, programs, script_guard};
+use super::{Postgres, column, programs, routines};
 use crate::engine::{ADMIN, Engine, Mode};
 
 /// Query for the indexes whose order or expressions depend on ICU or a libc locale. Both libraries change
@@ -97,6 +97,9 @@ impl Postgres {
     pub(super) async fn complete_pg_upgrade(&self) -> io::Result<()> {
         self.start(Mode::Primary).await?;
         for name in self.query("SELECT datname FROM pg_database WHERE datallowconn").await?.concat() {
+            // The check of an extension's update is one of the routines, which `pg_upgrade` has left out.
+            routines::install(&self.connect(&name).await?).await?;
+
             let client = self.connect(&name).await?;
             let completed = self.complete_database(&client).await;
             completed.map_err(|error| io::Error::other(format!("in database {name}: {error}")))?;
@@ -109,7 +112,7 @@ impl Postgres {
     async fn complete_database(&self, client: &Client) -> io::Result<()> {
         column(client, OWN_PATH).await?;
         for extension in column(client, OUTDATED_EXTENSIONS).await? {
-            let updated = self.update_extension(client, &extension).await;
+            let updated = update_extension(client, &extension).await;
             updated.map_err(|error| {
                 io::Error::other(format!("extension {extension} cannot be updated: {error}"))
             })?;
@@ -125,23 +128,15 @@ impl Postgres {
 
         column(client, "ANALYZE").await.map(drop)
     }
+}
 
-    async fn update_extension(&self, client: &Client, extension: &str) -> io::Result<()> {
-        let schema = format!(
-            "SELECT nspname FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace WHERE extname = {}",
-            escape_literal(extension)
-        );
+async fn update_extension(client: &Client, extension: &str) -> io::Result<()> {
+    let check = format!(
+        "SELECT scp_check_extension(extname, nspname, 'update')
+         FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace WHERE extname = {}",
+        escape_literal(extension)
+    );
+    column(client, &check).await?;
 
-        let schema = column(client, &schema).await?.concat();
-        script_guard::check_objects(
-            client,
-            &self.extensions_dir(),
-            extension,
-            &schema,
-            script_guard::Step::Update,
-        )
-        .await?;
-
-        column(client, &format!("ALTER EXTENSION {} UPDATE", escape_identifier(extension))).await.map(drop)
-    }
+    column(client, &format!("ALTER EXTENSION {} UPDATE", escape_identifier(extension))).await.map(drop)
 }

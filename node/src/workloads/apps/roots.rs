@@ -186,7 +186,7 @@ impl Service for RootLinks {
 fn link_checked(links: &Path, name: &str, tree: &Path) -> io::Result<()> {
     let refused = format!("{name}{}", Root::REFUSED);
     let is_linked = Root::named(links, name).is_some_and(|root| root.tree == tree);
-    if !is_linked && Recipe::named(name).is_some_and(|recipe| lacks_engine(recipe, tree)) {
+    if !is_linked && Recipe::of_engine(name).is_some_and(|recipe| lacks_engine(recipe, tree)) {
         return link(links, &refused, tree);
     }
     let _ = fs::remove_file(links.join(refused));

@@ -375,7 +375,9 @@ fn bind(
         invalid.add("bind.user", texts::login_user_is_read_only(user));
     }
     let schema = asked.schema.as_deref().or(before.map(|binding| binding.schema.as_str()));
-    let schema = invalid.take("bind.schema", find_name(schema, database.schemas.iter()));
+    let status = lookup.state.storage.databases.get(&id);
+    let created = status.into_iter().flat_map(|status| status.created_schemas());
+    let schema = invalid.take("bind.schema", find_name(schema, database.schemas.iter().chain(created)));
 
     let given = asked.password.as_deref().map(|password| lookup.secret(password));
     let password = given.or_else(|| before.map(|binding| binding.password.clone()));

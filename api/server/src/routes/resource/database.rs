@@ -208,7 +208,7 @@ impl Served for Database {
             product: product(state, self, &status),
             version: Some(self.recipe().version.into()),
             former_versions: self.former_versions.iter().map(former).collect(),
-            later_versions: upgrade::later_versions(self),
+            later_versions: upgrade::later_versions(state, self),
             upgrade: status.upgrade.as_deref().map(upgrade::view),
             awaited_runtime: awaited.map(|recipe| recipe.name().to_string()),
             build_failure: build_failure(state, resource, awaited),

@@ -214,11 +214,15 @@ async fn update(app: &App) -> Result<()> {
 }
 
 fn check_engine(name: &Name, archive: &Path) -> Result<()> {
-    let Some(recipe) = Recipe::named(name.as_str()) else { return Ok(()) };
+    let Some(recipe) = Recipe::of_engine(name.as_str()) else { return Ok(()) };
     let file = std::fs::File::open(archive).map_err(|error| CliError::file(archive, &error))?;
     scp_formats::check_root(recipe, file).map_err(|error| {
-        CliError::usage(format!("the archive is not a root file system of {name}: {error}"))
-            .remedy(format!("build one: scpctl app runtime build {name} root.tar.zst"))
+        let remedy = if recipe.is_buildable() {
+            format!("build one: scpctl app runtime build {name} root.tar.zst")
+        } else {
+            format!("add its stock image: scpctl app runtime add {name} --image IMAGE")
+        };
+        CliError::usage(format!("the archive is not a root file system of {name}: {error}")).remedy(remedy)
     })
 }
 

@@ -93,7 +93,7 @@ impl Change<'_> {
             return Err(message::database_not_lost(&resource.name).invalid("database"));
         }
 
-        if database.engine.recipe(version).is_none() {
+        if !self.state.knows_version(database.engine, version) {
             return Err(message::unknown_version(database.engine.product(), version).invalid("version"));
         }
         if !self.state.is_fetching(files.id) {

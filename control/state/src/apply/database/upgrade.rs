@@ -14,7 +14,6 @@ use scp_model::{
     },
     message::{self, Message},
     resource::Spec,
-    unit::root::Software,
 };
 
 use super::known;
@@ -47,7 +46,7 @@ impl Effect for StepDatabase {
                 Ok(())
             }
             DatabaseStep::Upgrade { to } => {
-                check_target(database, to)?;
+                check_target(state, database, to)?;
                 change.begin_upgrade(id, to.clone(), None)
             }
             DatabaseStep::Revert => {
@@ -85,10 +84,10 @@ fn has_complete_replica(database: &Database, status: &DatabaseStatus) -> bool {
     database.durability != Durability::Local && status.confirmed().next().is_some()
 }
 
-fn check_target(database: &Database, to: &str) -> Verdict {
+fn check_target(state: &State, database: &Database, to: &str) -> Verdict {
     let current = database.recipe();
     let product = database.engine.product();
-    let later = Software::Engine(database.engine).recipes().filter(|recipe| recipe.suite > current.suite);
+    let later = database.engine.recipes_after(current.version).filter(|recipe| state.offers_engine(recipe));
     let later: Vec<&str> = later.map(|recipe| recipe.version).collect();
     if later.contains(&to) {
         return Ok(());
@@ -104,10 +103,9 @@ fn check_target(database: &Database, to: &str) -> Verdict {
 
 /// Returns the version from before the last upgrade, and the backup period from which a revert restores it.
 fn way_back(database: &Database, now: Timestamp) -> Result<(String, Period), scp_model::Rejection> {
-    let is_earlier = |version| {
-        database.engine.recipe(version).is_some_and(|recipe| recipe.suite < database.recipe().suite)
-    };
-    let former = database.periods().into_iter().rev().nth(1).filter(|(version, _)| is_earlier(*version));
+    let is_earlier =
+        |version: &str| database.engine.recipes_after(version).any(|later| later == database.recipe());
+    let former = database.periods().into_iter().rev().nth(1).filter(|(version, _)| is_earlier(version));
     let (version, period) = former.ok_or_else(|| message::no_upgrade_to_revert().invalid("revert"))?;
     let has_backups = period
         .until

@@ -67,6 +67,7 @@ fn member_report(world: &mut World, line: &Line<'_>) -> Option<Report> {
                 .into_iter()
                 .map(|role| (super::words::name("main"), [super::words::name(role)].into()))
                 .collect(),
+            created_schemas: list(line, "created").into_iter().map(super::words::name).collect(),
             refused_root: line.setting("refused").map(|_| apps::content(line).digest),
             upgrade,
             ..MemberHealth::default()

@@ -4,7 +4,10 @@
 use std::{collections::BTreeSet, io, sync::LazyLock};
 
 use regex::bytes::Regex;
-use scp_model::app::logins::{ClientLogin, LoginAttempt};
+use scp_model::{
+    Name,
+    app::logins::{ClientLogin, LoginAttempt},
+};
 
 use super::{
     CHANGE_USER, PREPARE, QUERY, RESET_SESSION, USE,
@@ -71,6 +74,13 @@ impl Bound {
         if is_other { name } else { self.gate.binding.schema.as_str() }
     }
 
+    /// The database to create for a client that requests `name`.
+    pub(super) fn name_to_create(&mut self, name: Name) -> Name {
+        let name = self.gate.real_name(name);
+        self.gate.add_schema(name.clone());
+        name
+    }
+
     /// Checks a client whose session is already open at the engine. `login` is `None` for one of the database's users.
     pub(super) async fn admit(
         &mut self,
@@ -78,6 +88,15 @@ impl Bound {
         login: Option<ClientLogin>,
         name: &str,
     ) -> io::Result<Result<(), Refusal>> {
+        if let Some(unknown) = self.gate.unknown_name(name) {
+            let query = format!(
+                "SELECT CAST(1 AS BINARY) FROM information_schema.SCHEMATA WHERE BINARY SCHEMA_NAME = '{unknown}'"
+            );
+            if !ask(engine, &[&[QUERY], query.as_bytes()], Reply::Result).await?.rows.is_empty() {
+                self.gate.add_schema(unknown);
+            }
+        }
+
         let login = login.and_then(|login| self.gate.foreign_login(login));
         let attempt = LoginAttempt { login, name: self.foreign_name(name) };
 

@@ -252,11 +252,11 @@ impl Offer<'_> {
         let is_bound_user = login.user == user.as_str();
         let name = String::from_utf8_lossy(self.hello.database);
         let mut bound = Bound::new(gate, offered);
-        let database = bound.database(&name).to_owned();
+        let selected = bound.database(&name).to_owned();
 
         // The proxy cannot read compressed answers to its own queries.
         set_capabilities(&mut login.head, IN_ANSWER, 0, COMPRESSION);
-        let outcome = login.at_engine(&mut ends.engine, greeting, database.as_bytes()).await?;
+        let outcome = login.at_engine(&mut ends.engine, greeting, selected.as_bytes()).await?;
         if outcome[4] != OK {
             return Ok(Ok(Opened { login, bound: None, id: greeting.id, outcome }));
         }
@@ -264,6 +264,8 @@ impl Offer<'_> {
             return Ok(Err(refusal));
         }
 
+        // The check may have found a database that the application has just created.
+        let database = bound.database(&name).to_owned();
         if is_bound_user && let Some(user) = bound.restricted_user(&mut ends.engine).await? {
             // Restricted users have no password at the engine, so the proxy must see each change of user.
             if capabilities(&head, IN_ANSWER) & COMPRESSION != 0 {
@@ -271,11 +273,11 @@ impl Offer<'_> {
             }
             login = Login { head, user, digest: Vec::new() };
             ends.kind = ConnectionKind::Restricted;
-        } else if login.head == head {
+        } else if login.head == head && database == selected {
             return Ok(Ok(Opened { login, bound: Some(bound), id: greeting.id, outcome }));
         }
 
-        // Replace the session with that of the restricted user, or with a compressed one.
+        // Replace the session with that of the restricted user, with a compressed one, or with one in that database.
         login.head = head;
         put(&mut ends.engine.output, 0, &[&[QUIT]]);
         ends.engine.send().await?;

@@ -1,6 +1,7 @@
 //! MariaDB sessions. Settings, the current database, the last inserted id and prepared statements move to the next member.
 
 mod bound;
+mod creation;
 mod login;
 mod replies;
 mod state;
@@ -240,6 +241,7 @@ impl Protocol for Session {
 
         if matches!(command, QUERY | PREPARE) && packet.len() < HEAD_BYTES {
             temporary::use_innodb(&mut body);
+            creation::allow(&mut body, self.bound.as_mut());
         }
         self.command(command, &mut body)?;
 

@@ -5,10 +5,14 @@
 
 use std::{collections::BTreeSet, io};
 
+use bytes::BytesMut;
 use data_encoding::HEXLOWER;
-use scp_model::app::logins::{ClientLogin, LoginAttempt, LoginCheck};
+use scp_model::{
+    Name,
+    app::logins::{ClientLogin, LoginAttempt, LoginCheck},
+};
 
-use super::{Session, execute, put};
+use super::{BODY_OFFSET, Session, execute, frontend, put, stock};
 use crate::{
     gate::Gate,
     session::{
@@ -31,6 +35,7 @@ const RESTRICTED_ROLES: &[u8] =
     b"SELECT pg_catalog.encode(pg_catalog.convert_to(pg_catalog.pg_get_userbyid(member), 'UTF8'), 'hex')
     FROM pg_catalog.pg_auth_members WHERE roleid = pg_catalog.to_regrole('scp_restricted')
     AND pg_catalog.pg_has_role(SESSION_USER, pg_catalog.to_regrole('scp_owners'), 'MEMBER')";
+const FIND_DATABASE: &[u8] = b"SELECT 1 FROM pg_catalog.pg_database WHERE datname = $1";
 
 fn is_stated(gate: &Gate, user: &str) -> bool {
     gate.accepted().logins.iter().any(|login| login.user == user)
@@ -79,6 +84,35 @@ pub(super) async fn password(client: &mut Wire, gate: &mut Gate, user: &str) -> 
 pub(super) fn foreign_name(gate: &Gate, user: &str, name: &str) -> Option<String> {
     let is_default = name == MAINTENANCE_DATABASE || name == user && gate.accepted().names.is_empty();
     if is_default { None } else { gate.foreign_name(name) }
+}
+
+/// Informs the gate if the name is that of a database which the application has just created.
+pub(super) async fn find_created(ends: &mut Ends, gate: &mut Gate, name: &str) -> io::Result<()> {
+    if let Some(unknown) = gate.unknown_name(name)
+        && !execute(ends, FIND_DATABASE, &[name.as_bytes()]).await?.is_empty()
+    {
+        gate.add_schema(unknown);
+    }
+    Ok(())
+}
+
+/// Returns a complete `Query` or `Parse` of an application that logged in as `user`, if it has to be [adapted](stock).
+pub(super) fn adapted(message: &[u8], gate: &Gate, user: &str) -> Option<BytesMut> {
+    let body = &message[BODY_OFFSET..];
+    // A `Parse` starts with the name of its statement.
+    let start = if message[0] == frontend::PARSE { zero_ended(body).ok()?.0.len() + 1 } else { 0 };
+    let (query, rest) = zero_ended(&body[start..]).ok()?;
+
+    let mut database = |name: Name| {
+        let is_default =
+            foreign_name(gate, user, name.as_str()).is_none() && !gate.is_other_schema(name.as_str());
+        if is_default { gate.binding.schema.clone() } else { gate.real_name(name) }
+    };
+    let query = stock::adapt(query, user, &mut database)?;
+
+    let mut adapted = BytesMut::new();
+    put(&mut adapted, message[0], &[&body[..start], &query, b"\0", rest]);
+    Some(adapted)
 }
 
 /// The restricted role as which an admitted client acts. Its session is open at the engine, as the binding's user.

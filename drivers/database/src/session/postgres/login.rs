@@ -79,9 +79,11 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     let mut replies = BytesMut::new();
     let mut key = login.at_engine(ends, route, &mut replies).await;
 
+    let mut stated_user = is_bound_user.then(|| offered_user.clone());
     if key.is_ok()
         && let Some(gate) = gate.as_mut()
     {
+        bound::find_created(ends, gate, &name).await?;
         let attempt =
             LoginAttempt { login: unverified, name: bound::foreign_name(gate, &offered_user, &name) };
         if !bound::admits(ends, gate, &attempt, &name).await? {
@@ -92,13 +94,22 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
             return Err(refuse_login(ends, route, &offered_user));
         }
 
+        let mut is_replaced = gate.is_other_schema(&name) && login.select(&name);
         if is_bound_user && let Some(role) = bound::restricted_role(ends, gate, &offered_user).await? {
+            // After `SET ROLE`, any statement could return to the owner.
+            login.roles = vec![role];
+            ends.kind = ConnectionKind::Restricted;
+            stated_user = None;
+            is_replaced = true;
+        }
+        if is_replaced {
             replies.clear();
-            key = login.become_restricted(role, ends, route, &mut replies).await;
+            key = login.replace_session(ends, route, &mut replies).await;
         }
     }
     ends.client.output.extend_from_slice(&replies);
-    Ok(Session { login, alias: route.alias(key?), traffic: Traffic::default(), saved: Vec::new(), gate })
+    let alias = route.alias(key?);
+    Ok(Session { login, alias, traffic: Traffic::default(), saved: Vec::new(), gate, stated_user })
 }
 
 /// The user as whom the proxy logs in for a client.
@@ -272,10 +283,15 @@ impl Login {
         Err(refused(&refusal))
     }
 
-    /// Replaces the session at the engine with one of a restricted role. After `SET ROLE`, any statement could return to the owner.
-    async fn become_restricted(
-        &mut self,
-        role: String,
+    /// Selects the database of the next login. Returns whether that differs from the last one's.
+    fn select(&mut self, database: &str) -> bool {
+        let former = self.parameters.insert(b"database".into(), database.into());
+        former.as_deref() != Some(database.as_bytes())
+    }
+
+    /// Ends the session at the engine, and logs in again.
+    async fn replace_session(
+        &self,
         ends: &mut Ends,
         route: &Route,
         replies: &mut BytesMut,
@@ -283,8 +299,6 @@ impl Login {
         put(&mut ends.engine.output, b'X', &[]);
         ends.engine.send().await?;
 
-        self.roles = vec![role];
-        ends.kind = ConnectionKind::Restricted;
         ends.connect(route).await;
         self.at_engine(ends, route, replies).await
     }

@@ -6,6 +6,7 @@
 mod bound;
 mod login;
 mod scram;
+mod stock;
 
 use std::{io, sync::LazyLock};
 
@@ -93,6 +94,8 @@ pub(super) struct Session {
     saved: Vec<Row>,
     /// Set if the client's login and database stand for those of an application's binding.
     gate: Option<Gate>,
+    /// The client's user name, if the session is that of the binding's user.
+    stated_user: Option<String>,
 }
 
 /// Session state derived from the messages.
@@ -184,6 +187,7 @@ pub(super) fn logged_in(route: &Route) -> Session {
         traffic: Traffic::default(),
         saved: Vec::new(),
         gate: None,
+        stated_user: None,
     }
 }
 
@@ -199,12 +203,19 @@ impl Protocol for Session {
             self.alias.take_cancel();
         }
 
+        let mut adapted = None;
         if let Some(gate) = self.gate.as_mut()
             && matches!(message[0], frontend::QUERY | frontend::PARSE)
         {
             gate.observe(message);
+            if let Some(user) = &self.stated_user
+                && message.len() < HEAD_BYTES
+            {
+                adapted = bound::adapted(message, gate, user);
+            }
         }
 
+        let message = adapted.as_deref().unwrap_or(message);
         self.traffic.request(message);
         to.extend_from_slice(message);
         Ok(())

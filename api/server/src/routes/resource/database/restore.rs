@@ -155,6 +155,10 @@ pub(super) fn inner_databases(state: &State, resource: &Resource, database: &Dat
     // If the original database was deleted, identify the main logical database as the one with the same name
     // as a user: it and the first user were both named after the original.
     names.sort_by_key(|name| (main != Some(*name), !database.users.contains_key(name)));
+
+    let status = state.storage.databases.get(&resource.id);
+    let created = status.into_iter().flat_map(|status| status.created_schemas());
+    names.extend(created.filter(|name| !database.schemas.contains(*name)));
     names.into_iter().map(ToString::to_string).collect()
 }
 

@@ -36,15 +36,22 @@ pub(super) fn version(state: &State, engine: Engine, stated: Option<&str>) -> Re
         Some(stated) => engine.recipe(stated),
     };
 
-    let offered = || software.recipes().map(|recipe| recipe.version).collect::<Vec<_>>().join(" and ");
+    let offered = || {
+        let offered = engine.recipes().filter(|recipe| state.offers_engine(recipe));
+        offered.map(|recipe| recipe.version).collect::<Vec<_>>().join(" and ")
+    };
     let recipe = recipe.ok_or_else(|| texts::offered_in_versions(&engine.product(), &offered()))?;
+    if !state.offers_engine(recipe) {
+        let name = recipe.name();
+        return Err(texts::engine_comes_from_image(&name)
+            .colon(&format!("scpctl app runtime add {name} --image IMAGE")));
+    }
     Ok((Some(recipe) != software.original()).then(|| recipe.version.to_owned()))
 }
 
-pub(super) fn later_versions(database: &Database) -> Vec<String> {
-    let present = database.recipe();
-    let later = present.software.recipes().skip_while(|recipe| recipe.version != present.version).skip(1);
-    later.map(|recipe| recipe.version.to_owned()).collect()
+pub(super) fn later_versions(state: &State, database: &Database) -> Vec<String> {
+    let later = database.engine.recipes_after(database.recipe().version);
+    later.filter(|recipe| state.offers_engine(recipe)).map(|recipe| recipe.version.to_owned()).collect()
 }
 
 pub(super) fn view(upgrade: &Upgrade) -> v1::DatabaseUpgrade {

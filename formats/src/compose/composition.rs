@@ -12,7 +12,12 @@ use scp_model::{
     app::{Runtime, serving::ClosedPath},
 };
 
-use super::{FILES, Project, database::Databases, mounts::PACKAGE, scalars::split_tag};
+use super::{
+    FILES, Project,
+    database::{Databases, Folder, Lookups},
+    mounts::PACKAGE,
+    scalars::split_tag,
+};
 use crate::{
     Error, ErrorKind, Kind, Package, Prepared, Result, Settings, advisor::Observation,
     config::FILE_BYTES_MAX, path, read, texts,
@@ -56,7 +61,12 @@ pub(crate) fn is_composed(program: &v1::AppProgram) -> bool {
 impl Prepared {
     /// If the package is run by a Compose file, reads that file and reduces the package to the files that its services
     /// mount. Otherwise, applies its ignore files. Call it before planning or analysing. `before` is the application as currently deployed, if any.
-    pub fn with_compose(mut self, before: Option<&v1::App>) -> Result<Self> {
+    pub fn with_compose(self, before: Option<&v1::App>) -> Result<Self> {
+        self.with_compose_and(before, Lookups { added_roots: &[], inspect: &|_| None })
+    }
+
+    /// Like [`Self::with_compose`], for a caller that reaches the city and the registries.
+    pub fn with_compose_and(mut self, before: Option<&v1::App>, lookups: Lookups<'_>) -> Result<Self> {
         let is_present =
             |name: &&str| self.package.kind() == Kind::Files && self.package.tree().file(name).is_some();
         let file = self.stated.compose.file.as_deref().or_else(|| FILES.into_iter().find(is_present));
@@ -70,7 +80,7 @@ impl Prepared {
             Some(file) if has_options || is_implied() => {
                 self.stated.compose.file = Some(file);
                 self.stated.compose.variables.append(&mut self.vars);
-                self.compose(before)?;
+                self.compose(before, lookups)?;
             }
             Some(file) if before.is_none() => {
                 self.warnings.push(texts::not_used_because_package_has(&file).into())
@@ -98,12 +108,15 @@ impl Prepared {
             && self.detect(&Settings::default()).is_err_and(|error| error.kind == ErrorKind::Detection)
     }
 
-    fn compose(&mut self, before: Option<&v1::App>) -> Result<()> {
+    fn compose(&mut self, before: Option<&v1::App>, lookups: Lookups<'_>) -> Result<()> {
         let options = &self.stated.compose;
         let name = self.stated.name.as_ref().or(self.default_name.as_ref()).map_or("app", Name::as_str);
         let read_file = |file: &str| self.project_file(file);
         let mut project = super::read(&read_file, name, options)?;
-        let databases = project.replace_databases(options, before, &|path| self.has_files(path), &read_file);
+        let has_files = |path: &str| self.has_files(path);
+        let list = |path: &str| self.files_in(path);
+        let folder = Folder { read_file: &read_file, has_files: &has_files, list: &list };
+        let databases = project.replace_databases(options, before, folder, lookups);
         project.fit_memory(self.stated.memory_mib, before);
 
         let recorded_web = match before {
@@ -163,6 +176,19 @@ impl Prepared {
         };
 
         file.map(|file| file.content.head(FILE_BYTES_MAX + 1).map_err(unreadable)).transpose()
+    }
+
+    /// The paths of the entries directly in a directory of the Compose project.
+    fn files_in(&self, directory: &str) -> Vec<String> {
+        let Some(folder) = &self.folder else {
+            let names = self.package.tree().files().map(|(name, _)| name.to_string());
+            return names
+                .filter(|name| name.rsplit_once('/').map_or("", |(parent, _)| parent) == directory)
+                .collect();
+        };
+
+        let entries = folder.join(directory).read_dir().into_iter().flatten().flatten();
+        entries.map(|entry| Path::new(directory).join(entry.file_name()).display().to_string()).collect()
     }
 
     /// Whether a directory has content. A database's directory is often unreadable for the user. Files such

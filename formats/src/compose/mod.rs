@@ -30,7 +30,10 @@ use scp_client::v1::{AppService, ComposeOptions};
 use scp_model::app::service::SERVICES_MAX;
 
 pub(crate) use self::composition::{Composition, is_composed, is_yaml};
-pub use self::{database::StockDatabase, ports::Port};
+pub use self::{
+    database::{ImageConfig, Lookups, StockDatabase},
+    ports::Port,
+};
 use self::{
     report::{Place, Report},
     variables::Variables,

@@ -34,9 +34,12 @@ scp_model::catalogue! {
     mounts_target(target) = "it mounts {target}";
     has_data_already(value) = "./{value} has data already";
     command_has_options_managed_database() = "its command has options that a managed database lacks";
-    names_no_database_own_so() = "it names no database of its own, so the application may create some";
-    application_logs_in_as_root() = "the application logs in as root";
-    another_service_uses_second_database() = "another service uses a second database in it";
+    tag_names_no_version(tag) = "the tag {tag} names no version, and the image was not read, as only a push at a terminal does";
+    engine_not_known_added(name) = "the city is not known to have the engine {name}, which an administrator adds";
+    init_script_may_need_superuser(file) = "its init script ./{file} may need a superuser";
+    service_initialises_database(name) = "the service {name} applies its init scripts and its collation, once";
+    options_that_tune_ignored() = "its options for tuning and logging are ignored";
+    names_no_database_may_create_users() = "it names no database of its own, so the application may create users as root";
     another_service_mounts_data() = "another service mounts its data";
     file_has_several_databases_engine() = "the file has several databases of this engine";
 

@@ -196,12 +196,41 @@ fn a_database_is_managed_where_that_is_safe_and_never_changes_its_form() {
         ("web; db db postgres", CONTAINER),
         ("web; db db mysql:8", CONTAINER),
         ("web; db db postgres:15 'command: -c wal_level=logical'", CONTAINER),
-        ("web; db db postgres:15 'volumes: [./i:/docker-entrypoint-initdb.d]'", CONTAINER),
+        ("web; db db postgres:15 'volumes: [./i:/etc/postgresql]'", CONTAINER),
+        ("web; db db postgres:15 'volumes: [./b:/backup]'; put p/b/old.sql x", MANAGED),
+        ("web; db db images.example/postgres:15", MANAGED),
+        ("web; db db images.example/hub/library/postgres:15", MANAGED),
+        ("web; db db images.example/own/postgres:15", CONTAINER),
+        ("web; db db pgvector/pgvector:pg16", "version:17 & extension:vector"),
+        ("web; db db postgres:18", "stays a container & postgres18"),
+        (
+            "web; db db postgres:15 'command: postgres -c shared_buffers=1GB -c work_mem=8MB -N 9999'",
+            "database_hosts:[db] & settings:[[work_mem,8MB]] & tuning",
+        ),
+        (
+            "web; db db mariadb:11 'command: --skip-name-resolve --collation-server utf8mb4_bin, env_file: e'; put p/e MYSQL_PASSWORD=p",
+            "database_hosts:[db] & db-init/SCP_ARGUMENT_5:utf8mb4_bin",
+        ),
+        (
+            "web; db db postgres:15 'env_file: e'; put p/e 'POSTGRES_INITDB_ARGS=-E UTF8 --locale=pt_PT.utf8'",
+            "database_hosts:[db] & locale:pt-PT",
+        ),
+        ("web; db db postgres:15 'env_file: e'; put p/e POSTGRES_INITDB_ARGS=--locale=C", CONTAINER),
+        (
+            "web; db db postgres:15 'env_file: e, volumes: [./i:/docker-entrypoint-initdb.d]'; put p/e POSTGRES_PASSWORD=p; \
+             put p/i/a.sql 'CREATE DATABASE b;' => sed -i 's/^ db:/ new:/' p/compose.yaml",
+            "database_hosts:[new] & new-init:service_completed_successfully & new-init/PGHOST:new",
+        ),
+        (
+            "web; db db postgres:15 'env_file: e, volumes: [./i:/docker-entrypoint-initdb.d]'; put p/e POSTGRES_PASSWORD=p; \
+             put p/i/a.sql 'CREATE USER b;'",
+            "stays a container & ./i/a.sql may need a superuser",
+        ),
         (
             "web; db db postgres:15 'volumes: [./d:/var/lib/postgresql/data]'; put p/d/PG_VERSION 15",
             CONTAINER,
         ),
-        ("web 'environment: [U=postgres://a:b@db/other]'; db db postgres:15", CONTAINER),
+        ("web 'environment: [U=postgres://a:b@db/other]'; db db postgres:15", MANAGED),
         (r#"web; db db postgres; put options '{"managed": ["db"]}' => :"#, MANAGED),
         ("web; db db postgres:15 => web => db db own/image", MANAGED),
         ("web; db old postgres:15 => web; db db postgres:99", MANAGED),
@@ -210,6 +239,32 @@ fn a_database_is_managed_where_that_is_safe_and_never_changes_its_form() {
         ("web; db db postgres:15 => web; db db mariadb:10", "error & stay behind"),
     ];
     check(&rows, last_push);
+}
+
+#[test]
+fn an_image_states_its_version_where_its_name_does_not() {
+    let decide = |row: &str| {
+        let (image, variable) = row.split_once(' ').unwrap();
+        let scratch = Scratch::new("");
+        scratch.run(&format!("{FUNCTIONS}web; db db {image}"));
+
+        let entrypoint = Some(vec!["docker-entrypoint.sh".to_owned()]);
+        let config = compose::ImageConfig { env: Some(vec![variable.to_owned()]), entrypoint };
+        let inspect = |_: &str| Some(config.clone());
+        let lookups = compose::Lookups { added_roots: &["postgres18".to_owned()], inspect: &inspect };
+        let request = Request { path: Some(scratch.path("p/compose.yaml")), ..Request::default() };
+        let prepared = prepare(&request).unwrap().with_compose_and(None, lookups).unwrap();
+        json!(Plan::new(&prepared, None).unwrap().settings.databases).to_string().replace('"', "")
+    };
+
+    let rows = [
+        ("postgres PG_MAJOR=18", "version:18"),
+        ("postgres:alpine PG_MAJOR=19", "!version"),
+        ("postgres:16 PG_MAJOR=19", "version:17"),
+        ("mariadb:lts MARIADB_VERSION=1:11.8.3+maria~ubu2404", "version:11.8"),
+        ("images.example/postgres:15 OTHER=1", "!version"),
+    ];
+    check(&rows, decide);
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod runtime;
 mod services;
 mod settings;
 mod shown;
+mod stock;
 mod tasks;
 mod transfer;
 

@@ -314,7 +314,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             .remedy("leave --network out, or push the package under another name"));
     }
 
-    let prepared = prepared.with_compose(before)?;
+    let city = app.client().await?.app_settings().await;
+    let prepared = super::stock::with_compose(prepared, before, city.as_ref().ok(), app.out)?;
     args.pull.check(&prepared)?;
 
     let mut plan = Plan::new(&prepared, before)?;
@@ -322,7 +323,6 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         plan.needs.lenient_sql = None;
     }
 
-    let city = app.client().await?.app_settings().await;
     // Release 0.4 refuses a request that names the package's users.
     let checks_logins = city.as_ref().is_ok_and(|city| city.checks_logins);
     let selected = city.map_or(Ok(()), |city| plan.select_version(before, &city));

@@ -3,17 +3,17 @@
 //! A change between container and managed database would leave the data behind. So the first decision is recorded as
 //! `database.SERVICE`, and binds all later pushes, also after the service was renamed or absent.
 
+mod image;
+mod init;
+mod options;
+
 use std::collections::BTreeMap;
 
 use scp_client::v1::{self, ComposeOptions};
-use scp_model::{
-    Name, Text,
-    app::DATABASE_MEMORY_MIB,
-    database::{Engine, settings},
-    login_url::LoginUrl,
-    unit::root::Software,
-};
+use scp_model::{Name, Text, database::Engine};
 
+pub use self::image::{ImageConfig, Lookups};
+use self::{image::StockImage, options::Options};
 use super::{
     Project, ReadFile, Service,
     mounts::{PACKAGE, TMPFS},
@@ -21,16 +21,21 @@ use super::{
 };
 use crate::{Database, path, texts};
 
-/// Variables of the official database images, without their prefixes, that do not prevent replacement by a
-/// managed database.
-const PLAIN_VARIABLES: &str = "DB DATABASE USER USER_FILE PASSWORD PASSWORD_FILE HOST HOST_AUTH_METHOD ROOT_PASSWORD \
-    ROOT_PASSWORD_FILE ROOT_HOST RANDOM_ROOT_PASSWORD ALLOW_EMPTY_PASSWORD ALLOW_EMPTY_ROOT_PASSWORD AUTO_UPGRADE \
-    DISABLE_UPGRADE_BACKUP INITDB_SKIP_TZINFO DATA";
-/// Command-line arguments that a managed database can replace, in lower case and without their leading
-/// dashes.
-const PLAIN_ARGUMENTS: &str = "postgres mysqld mariadbd c character-set-server=utf8mb4 collation-server=utf8mb4-general-ci \
-    innodb-file-per-table=1 lower-case-table-names=0 binlog-format=row log-bin log-bin=binlog";
-const DATA_DIRECTORIES: [&str; 3] = ["/var/lib/postgresql", "/var/lib/mysql", "/run/secrets"];
+const DATA_DIRECTORIES: [&str; 2] = ["/var/lib/postgresql", "/var/lib/mysql"];
+/// Where a server can have its socket.
+const SOCKET_DIRECTORIES: [&str; 3] = ["/run", "/var/run", "/tmp"];
+/// Mounts in these directories can change the server's configuration or programs.
+const SYSTEM_DIRECTORIES: [&str; 5] = ["/bin", "/etc", "/lib", "/opt", "/usr"];
+
+/// The files of the project's folder.
+#[derive(Clone, Copy)]
+pub(super) struct Folder<'a> {
+    pub(super) read_file: ReadFile<'a>,
+    /// Whether a path has content.
+    pub(super) has_files: &'a dyn Fn(&str) -> bool,
+    /// The paths of the files directly in a directory.
+    pub(super) list: &'a dyn Fn(&str) -> Vec<String>,
+}
 
 /// The settings with which a managed database replaces a database container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -73,10 +78,6 @@ impl Form {
 }
 
 impl Service {
-    fn image(&self) -> (&str, &str) {
-        split_tag(self.spec.image.as_deref().unwrap_or_default())
-    }
-
     /// The database engine that the service runs. Returns `None` for a service that only uses the image's
     /// client, as a backup job does.
     pub(super) fn engine(&self) -> Option<Engine> {
@@ -84,7 +85,7 @@ impl Service {
         let is_server = program.is_none_or(|program| {
             program.starts_with('-') || matches!(program.as_str(), "postgres" | "mysqld" | "mariadbd")
         });
-        let (repository, _) = self.image();
+        let (repository, _) = split_tag(self.spec.image.as_deref().unwrap_or_default());
         match path::file_name(repository) {
             "postgres" | "postgresql" | "postgis" | "pgvector" | "timescaledb" if is_server => {
                 Some(Engine::Postgres)
@@ -156,75 +157,52 @@ impl Service {
         logins
     }
 
-    /// The oldest managed version that can replace the image's version. Software for PostgreSQL 11 may read
-    /// catalogs that 12 dropped.
-    fn version(&self, engine: Engine) -> Option<&'static str> {
-        let numbers = |text: &str| text.split('.').map_while(|part| part.parse().ok()).collect::<Vec<u32>>();
-        let (_, tag) = self.image();
-        let mut wanted = numbers(tag.split('-').next()?);
-        let (series_length, oldest_major) = if engine == Engine::Postgres { (1, 12) } else { (2, 10) };
-        wanted.truncate(series_length);
-        if *wanted.first()? < oldest_major {
-            return None;
-        }
-
-        Software::Engine(engine)
-            .recipes()
-            .map(|recipe| recipe.version)
-            .find(|version| numbers(version) >= wanted)
+    /// Whether the server has its data at this path, or below it.
+    fn has_data_at(&self, target: &str) -> bool {
+        let stated = self.variable(&["PGDATA"]).map(String::as_str);
+        let mut directories = DATA_DIRECTORIES.into_iter().chain(stated);
+        directories.any(|directory| path::is_within(target, directory) || path::is_within(directory, target))
     }
 
-    /// Translates the service's `TZ` variable, which determines what `NOW()` returns, into an engine setting.
-    fn time_zone(&self, engine: Engine) -> Option<(String, String)> {
-        let zone = self.variable(&["TZ"]).filter(|zone| settings::is_zone_name(zone))?;
-        Some((settings::find(engine, "timezone")?.name.to_owned(), zone.clone()))
-    }
-
-    /// The engine's settings for the service's arguments, or `None` if an argument has no equivalent.
-    fn settings(&self, engine: Engine) -> Option<Vec<(String, String)>> {
-        let arguments = self.spec.command.iter().flatten().map(|argument| argument.trim_start_matches('-'));
-        let setting = |argument: &str| {
-            let (name, value) = argument.split_once('=')?;
-            let setting = settings::find(engine, name)
-                .or_else(|| settings::find(engine, &name.replace("transaction", "tx")))?;
-            Some((setting.name.to_owned(), setting.values.parse(value, DATABASE_MEMORY_MIB)?))
-        };
-        arguments
-            .filter(|argument| !is_listed(PLAIN_ARGUMENTS, &argument.to_lowercase().replace('_', "-")))
-            .map(setting)
-            .collect()
-    }
-
-    /// Whether `other` mounts a volume or folder that this service can write to.
-    fn shares_data(&self, other: &v1::AppService) -> bool {
-        let mut own = self.spec.mounts.values().filter(|mount| !mount.read_only && !mount.source.is_empty());
+    /// Whether `other` mounts a volume or folder that this service can write to, at a path for which `counts` holds.
+    fn shares_data(&self, other: &v1::AppService, counts: impl Fn(&str) -> bool) -> bool {
+        let mounts = self.spec.mounts.iter().filter(|(target, _)| counts(target)).map(|(_, mount)| mount);
+        let mut own = mounts.filter(|mount| !mount.read_only && !mount.source.is_empty());
         own.any(|own| other.mounts.values().any(|mount| mount.kind == own.kind && mount.source == own.source))
     }
-}
 
-fn is_listed(list: &str, word: &str) -> bool {
-    list.split(' ').any(|listed| listed == word)
-}
-
-/// The database in a URL such as `postgres://user@HOST:5432/NAME?options`.
-fn database_in<'a>(url: &'a str, host: &str) -> Option<&'a str> {
-    if !url.contains("://") {
-        return None;
+    /// Why a mount keeps a managed database from replacing the service.
+    fn mount_obstacle(&self, folder: Folder<'_>) -> Option<Text> {
+        for (target, mount) in self.spec.mounts.iter().filter(|(_, mount)| mount.kind != TMPFS) {
+            let is_system = SYSTEM_DIRECTORIES.iter().any(|directory| path::is_within(target, directory))
+                && !matches!(target.as_str(), "/etc/localtime" | "/etc/timezone");
+            // Only the scripts of the project's folder can be checked.
+            if is_system || path::is_within(target, init::DIRECTORY) && mount.kind != PACKAGE {
+                return Some(texts::mounts_target(&target));
+            }
+            if mount.kind == PACKAGE && self.has_data_at(target) && (folder.has_files)(&mount.source) {
+                return Some(texts::has_data_already(&mount.source));
+            }
+        }
+        None
     }
-    let (authority, rest) = LoginUrl::read(url).place().split_once('/')?;
-    let database = rest.split('?').next()?;
-    let is_on_host = authority.split(':').next() == Some(host);
-    (is_on_host && !database.is_empty()).then_some(database)
+}
+
+/// The decision about a database service.
+struct Decision {
+    form: Form,
+    engine: Engine,
+    image: StockImage,
 }
 
 impl Project {
-    /// Removes the services that become managed databases. `has_files` reports whether a path of the folder has content.
+    /// Removes the services that become managed databases.
     pub(super) fn replace_databases(
         &mut self,
         options: &ComposeOptions,
         before: Option<&v1::App>,
-        has_files: &dyn Fn(&str) -> bool,
-        read_file: ReadFile<'_>,
+        folder: Folder<'_>,
+        lookups: Lookups<'_>,
     ) -> Databases {
         let mut all = Databases {
             record: before.map(|before| before.stated.clone()).unwrap_or_default(),
@@ -239,8 +217,10 @@ impl Project {
         }
         let names: Vec<String> = self.services.keys().cloned().collect();
         let mut managed_ports = BTreeMap::new();
+        let mut initialisers = BTreeMap::new();
         for name in &names {
-            let Some((form, engine)) = self.decide(name, options, before, has_files) else { continue };
+            let Some(decision) = self.decide(name, options, before, folder, lookups) else { continue };
+            let Decision { form, engine, image } = decision;
             all.record.insert(format!("database.{name}"), form.recorded(engine));
 
             let service = &self.services[name];
@@ -252,10 +232,17 @@ impl Project {
                 let message = texts::application_has_only_one_managed(&engine.product());
                 self.report.refuse(&service.place, message, texts::name_other_service_with_container());
             }
-            all.managed.push(managed(service, engine, before, read_file));
+            all.managed.push(managed(service, engine, &image, before, folder.read_file));
             all.hosts.extend(service.spec.aliases.iter().chain([name]).cloned());
             managed_ports.insert(name.clone(), engine.port());
+            initialisers.extend(self.initialiser(name, engine, folder));
         }
+
+        for service in self.services.values_mut() {
+            let completed = |name: &String| (name.clone(), "service_completed_successfully".to_owned());
+            service.spec.depends_on.extend(initialisers.keys().map(completed));
+        }
+        self.services.append(&mut initialisers);
 
         super::service::separate(&mut self.services, &managed_ports);
         self.services.retain(|name, _| !all.hosts.contains(name));
@@ -265,6 +252,27 @@ impl Project {
         all
     }
 
+    /// The service, with its name, that does for a managed database what the image would do at its first start.
+    fn initialiser(&mut self, name: &str, engine: Engine, folder: Folder<'_>) -> Option<(String, Service)> {
+        let service = &self.services[name];
+        let has_scripts = matches!(service.check_init_scripts(engine, folder), Ok(true));
+        let collation = Options::of(service, engine).and_then(|options| options.collation);
+        if service.engine().is_none() || !has_scripts && collation.is_none() {
+            return None;
+        }
+
+        let login = service.logins(engine, folder.read_file).pop()?;
+        let is_kept = |target: &str| has_scripts && !service.has_data_at(target);
+        let initialiser = service.initialiser(name, engine, login, collation, is_kept);
+
+        let mut own_name = format!("{name}-init");
+        while self.services.contains_key(&own_name) {
+            own_name.push_str("-db");
+        }
+        self.report.note(&service.place, texts::service_initialises_database(&own_name));
+        Some((own_name, initialiser))
+    }
+
     /// Decides whether a service is replaced, and reports the decision. Returns `None` if it is not a
     /// database.
     fn decide(
@@ -272,8 +280,9 @@ impl Project {
         name: &str,
         options: &ComposeOptions,
         before: Option<&v1::App>,
-        has_files: &dyn Fn(&str) -> bool,
-    ) -> Option<(Form, Engine)> {
+        folder: Folder<'_>,
+        lookups: Lookups<'_>,
+    ) -> Option<Decision> {
         let service = &self.services[name];
         let earlier = before.and_then(|before| self.earlier(name, before));
         let engine = service.engine().or(earlier.map(|(_, engine)| engine))?;
@@ -284,7 +293,10 @@ impl Project {
         } else {
             None
         };
-        let obstacle = self.obstacle(name, engine, has_files);
+        // Only the first decision reads the image, because a tag such as `latest` moves.
+        let is_open = earlier.is_none() && stated != Some(Form::Container);
+        let image = StockImage::of(service, engine, is_open.then_some(lookups));
+        let obstacle = image.obstacle.clone().or_else(|| self.obstacle(name, engine, folder));
         let detected = if obstacle.is_some() { Form::Container } else { Form::Managed };
         let form = earlier.map(|(form, _)| form).or(stated).unwrap_or(detected);
 
@@ -300,6 +312,9 @@ impl Project {
             let product = engine.product();
             let message = texts::managed_database_with_failover_pitr(&product);
             report.note(place, message);
+            if Options::of(service, engine).is_some_and(|options| options.has_tuning) {
+                report.note(place, texts::options_that_tune_ignored());
+            }
 
             if let Some(obstacle) = obstacle {
                 report.warn(
@@ -318,7 +333,7 @@ impl Project {
             report.warn(place, texts::stays_container_without_pitr_or(&why), remedy);
         }
 
-        Some((form, engine))
+        Some(Decision { form, engine, image })
     }
 
     /// Returns whether earlier pushes ran this database service as a container or as a managed database, and with which engine.
@@ -340,7 +355,10 @@ impl Project {
 
         let engine = service.engine()?;
         let was_container = program.services.iter().any(|(other, spec)| {
-            other == name || (!self.services.contains_key(other) && service.shares_data(spec))
+            // An initialiser has some of its database's mounts too, but writes to none.
+            let writes = spec.mounts.values().any(|mount| !mount.read_only);
+            other == name
+                || (!self.services.contains_key(other) && writes && service.shares_data(spec, |_| true))
         });
         if was_container {
             return Some((Form::Container, engine));
@@ -359,70 +377,32 @@ impl Project {
         choices.find(|&(form, old_engine)| old_engine == engine && !is_taken((form, old_engine)))
     }
 
-    /// Returns a reason why a managed database might not be able to replace the container, if there is one.
-    fn obstacle(&self, name: &str, engine: Engine, has_files: &dyn Fn(&str) -> bool) -> Option<Text> {
+    /// Returns a reason, other than its image, why a managed database might not be able to replace the container.
+    fn obstacle(&self, name: &str, engine: Engine, folder: Folder<'_>) -> Option<Text> {
         let service = &self.services[name];
-        let (repository, tag) = service.image();
-        let schema = service.schema(engine);
-        if !["/library/postgres", "/library/mariadb", "/postgis/postgis"]
-            .iter()
-            .any(|suffix| format!("/{repository}").ends_with(suffix))
+        if let Some(variable) = service.unsupported_variable(engine) {
+            return Some(texts::sets_variable(&variable));
+        }
+        if let Some(why) = service.mount_obstacle(folder).or(service.check_init_scripts(engine, folder).err())
         {
-            return Some(texts::image_not_stock_postgresql_postgis());
-        }
-
-        if service.version(engine).is_none() {
-            return Some(texts::no_managed_version_matches_tag(&format!("{tag:?}")));
-        }
-
-        for (variable, value) in &service.env {
-            let rest = ["POSTGRES_", "MARIADB_", "MYSQL_", "PG"]
-                .iter()
-                .find_map(|prefix| variable.strip_prefix(prefix));
-
-            // Skip names that start with `PG_`. PostgreSQL reads variables such as `PGOPTIONS`, but not an
-            // application's own `PG_PASS`.
-            let rest = rest.filter(|rest| !rest.starts_with('_'));
-            let is_default = value.is_empty() || *value == engine.port().to_string();
-            let is_locale = variable == "LANG" || variable == "TZ" && service.time_zone(engine).is_none();
-            if !is_default && (is_locale || rest.is_some_and(|rest| !is_listed(PLAIN_VARIABLES, rest))) {
-                return Some(texts::sets_variable(&variable));
-            }
-        }
-
-        for (target, mount) in service.spec.mounts.iter().filter(|(_, mount)| mount.kind != TMPFS) {
-            if !DATA_DIRECTORIES.iter().any(|directory| path::is_within(target, directory)) {
-                return Some(texts::mounts_target(&target));
-            }
-            if mount.kind == PACKAGE && !target.starts_with("/run/") && has_files(&mount.source) {
-                return Some(texts::has_data_already(&mount.source));
-            }
+            return Some(why);
         }
 
         let others = || self.services.iter().filter(|(other, _)| *other != name).map(|(_, other)| other);
-        let values = || others().flat_map(|other| other.env.values());
-        let hosts = || service.spec.aliases.iter().map(String::as_str).chain([name]);
-        let names_other_database = |url: &String| {
-            hosts()
-                .filter_map(|host| database_in(url, host))
-                .any(|named| schema.is_none_or(|own| own != named))
+        let is_servers_own = |target: &str| {
+            service.has_data_at(target)
+                || SOCKET_DIRECTORIES.iter().any(|directory| path::is_within(target, directory))
         };
 
-        let has_user = service
-            .variable(&["MARIADB_USER", "MYSQL_USER", "MARIADB_USER_FILE", "MYSQL_USER_FILE"])
-            .is_some();
-
-        let has_own_command = service.spec.entrypoint.is_some() || service.settings(engine).is_none();
-        let logs_in_as_root = engine == Engine::Mysql && (!has_user || values().any(|value| value == "root"));
-        let has_second_database = values().any(names_other_database);
-        let is_data_shared = others().any(|other| service.shares_data(&other.spec));
+        let has_own_command = service.spec.entrypoint.is_some() || Options::of(service, engine).is_none();
+        // An application that gets only the engine's root creates its users too.
+        let has_only_root = engine == Engine::Mysql && service.schema(engine).is_none();
+        let is_data_shared = others().any(|other| service.shares_data(&other.spec, is_servers_own));
         let has_second_server = others().any(|other| other.engine() == Some(engine));
 
         let obstacles = [
             (has_own_command, texts::command_has_options_managed_database()),
-            (schema.is_none(), texts::names_no_database_own_so()),
-            (logs_in_as_root, texts::application_logs_in_as_root()),
-            (has_second_database, texts::another_service_uses_second_database()),
+            (has_only_root, texts::names_no_database_may_create_users()),
             (is_data_shared, texts::another_service_mounts_data()),
             (has_second_server, texts::file_has_several_databases_engine()),
         ];
@@ -430,20 +410,24 @@ impl Project {
     }
 }
 
-fn managed(service: &Service, engine: Engine, before: Option<&v1::App>, read_file: ReadFile<'_>) -> Database {
+fn managed(
+    service: &Service,
+    engine: Engine,
+    image: &StockImage,
+    before: Option<&v1::App>,
+    read_file: ReadFile<'_>,
+) -> Database {
     let is_bound =
         before.is_some_and(|before| before.databases.iter().any(|database| database.engine == engine.word()));
-    let settings = service.time_zone(engine).into_iter().chain(service.settings(engine).unwrap_or_default());
+    let options = Options::of(service, engine).unwrap_or_default();
 
-    let (repository, _) = service.image();
     let stock = StockDatabase {
         // Set the schema's name only if the database does not exist yet, as the official container image does.
         schema: if is_bound { None } else { service.schema(engine).cloned() },
-        version: service.version(engine).map(str::to_owned),
-        extension: repository.ends_with("/postgis").then(|| "postgis".to_owned()),
-        // Match the official image, which sorts by en_US.utf8.
-        locale: (engine == Engine::Postgres).then(|| "en-US".to_owned()),
-        settings: settings.collect(),
+        version: image.recipe.map(|recipe| recipe.version.to_owned()),
+        extension: image.extension.map(str::to_owned),
+        locale: if engine == Engine::Postgres { service.postgres_locale().ok() } else { None },
+        settings: service.time_zone(engine).into_iter().chain(options.settings).collect(),
         logins: service.logins(engine, read_file),
     };
     Database { engine: Some(engine), stock, ..Database::default() }

@@ -157,6 +157,21 @@ fn a_compose_file_becomes_one_application_with_a_managed_database() {
     play(&Options { count: 2, libvirt: true }, &["compose"]);
 }
 
+#[test]
+fn a_managed_database_does_what_applications_do_with_the_stock_image() {
+    play(&Options { count: 2, libvirt: true }, &["stock"]);
+}
+
+/// Runs only in `cargo xtask nightly postgres18`, which builds the image.
+#[test]
+fn postgresql_18_runs_from_an_added_image() {
+    // Gives each row the time for an upgrade.
+    const DATA_MIB: u64 = 120;
+    if std::env::var_os("SCP_POSTGRES18_IMAGE").is_some() {
+        table::play_with_data(&Options { count: 3, libvirt: true }, &["postgres18"], DATA_MIB);
+    }
+}
+
 /// Runs only with the slow tests.
 #[test]
 fn a_compose_update_replaces_containers_and_keeps_volumes() {

@@ -92,6 +92,7 @@ within() {
 . "$HERE/apps.sh"
 . "$HERE/compose.sh"
 . "$HERE/containers.sh"
+. "$HERE/stock.sh"
 . "$HERE/runtimes.sh"
 . "$HERE/logins.sh"
 . "$HERE/office.sh"

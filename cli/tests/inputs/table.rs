@@ -68,6 +68,7 @@ impl Row<'_> {
         command.envs(std::env::var_os("SCP_INSTALLER").map(|image| ("INSTALLER", image)));
         command.envs(std::env::var_os("SCP_FOREIGN_OVA").map(|file| ("FOREIGN_OVA", file)));
         command.envs(std::env::var_os("SCP_TOFU").map(|prefix| ("TOFU_PREFIX", prefix)));
+        command.envs(std::env::var_os("SCP_POSTGRES18_IMAGE").map(|file| ("POSTGRES18_IMAGE", file)));
         command.env("MIRROR", scp_servers::mirror::URL);
         command.env("SIZE_MIB", size_mib.to_string()).stdin(Stdio::null()).output().unwrap()
     }

@@ -199,6 +199,14 @@ pub fn install_docker_compose() -> Result<PathBuf> {
     Ok(install_from_conda("docker-compose", &["docker-compose=5.5.1"])?.join("bin/docker-compose"))
 }
 
+/// An image archive with conda-forge's PostgreSQL 18.
+pub fn postgres18_image() -> Result<PathBuf> {
+    const SCRIPT: &str = include_str!("postgres18.sh");
+    let dir =
+        cached("postgres18", SCRIPT, |dir| run(Command::new("bash").args(["-c", SCRIPT]).current_dir(dir)))?;
+    Ok(dir.join("image.tar"))
+}
+
 /// Installs packages of conda-forge once, and returns their prefix.
 fn install_from_conda(name: &str, packages: &[&str]) -> Result<PathBuf> {
     let dir = cached(name, packages, |dir| {

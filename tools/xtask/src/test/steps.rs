@@ -75,6 +75,7 @@ pub const NIGHTLY: &[TestStep] = &[
     }),
     ("slow-drivers", suites::slow_drivers),
     ("object-lock", suites::object_lock),
+    ("postgres18", suites::postgres18),
     ("tempest", || openstack::tempest().map(|()| ONE_PASSED)),
     ("openstack-tools", || openstack::tools().map(|()| ONE_PASSED)),
     ("horizon", || openstack::horizon().map(|()| ONE_PASSED)),

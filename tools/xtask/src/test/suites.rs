@@ -106,6 +106,16 @@ pub fn object_lock() -> Result<Counts> {
     run_counted(command.env("SCP_MINIO", openstack::install_minio()?))
 }
 
+/// A managed PostgreSQL 18, from an image with conda-forge's build.
+pub fn postgres18() -> Result<Counts> {
+    packages::install(&[Step::Servers])?;
+    cargo::use_programs_of_tests();
+    cargo::build_binaries()?;
+
+    let mut command = cargo(&["test", "--locked", "--workspace", "--test", "inputs", "postgresql_18"]);
+    run_counted(command.env("SCP_POSTGRES18_IMAGE", openstack::postgres18_image()?))
+}
+
 pub fn compose_config() -> Result<Counts> {
     let mut command =
         cargo(&["test", "--locked", "--workspace", "--test", "packages", "compose::random_projects"]);

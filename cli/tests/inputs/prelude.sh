@@ -94,6 +94,7 @@ within() {
 . "$HERE/ports.sh"
 . "$HERE/containers.sh"
 . "$HERE/dockerfile.sh"
+. "$HERE/stock.sh"
 . "$HERE/runtimes.sh"
 . "$HERE/logins.sh"
 . "$HERE/office.sh"

@@ -36,7 +36,10 @@ pub(crate) use self::{
     build::full_reference,
     composition::{Composition, is_composed, is_project_file},
 };
-pub use self::{database::StockDatabase, ports::Port};
+pub use self::{
+    database::{ImageConfig, Lookups, StockDatabase},
+    ports::Port,
+};
 use self::{
     report::{Place, Report},
     variables::Variables,

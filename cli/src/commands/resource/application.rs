@@ -21,6 +21,7 @@ mod services;
 mod settings;
 mod shown;
 mod source;
+mod stock;
 mod tasks;
 mod transfer;
 

@@ -84,7 +84,8 @@ pub async fn find_newest(
 fn trusting_job(call: &Call, mut job: SourceJob) -> Job {
     let of_city = call.cluster().database_authority().ok();
     let of_proxy = scp_host::outbound::proxy().and_then(|proxy| proxy.authority);
-    for pem in of_city.iter().chain(&of_proxy) {
+    let further = call.state.app_settings().trusted_cas.values();
+    for pem in of_city.iter().chain(&of_proxy).chain(further) {
         job.authority_mut().extend(["\n", pem.as_str()]);
     }
     Job::Source(Box::new(job))

@@ -112,7 +112,7 @@ impl Service {
         collation: Option<String>,
         is_kept: impl Fn(&str) -> bool,
     ) -> Self {
-        let StatedLogin { user, password, database } = login;
+        let StatedLogin { user, password, database, .. } = login;
         let database = database.unwrap_or_default();
         let variables = match engine {
             Engine::Postgres => vec![

@@ -16,8 +16,8 @@ use crate::{
     error::{CliError, Exit, Result},
 };
 
-/// The only extension that a Compose file chooses, by its image.
-const POSTGIS: &str = "postgis";
+/// The extensions of which a Compose file chooses one, by its image.
+const IMAGE_EXTENSIONS: [&str; 2] = ["postgis", "vector"];
 
 pub struct ComposeParts {
     variables: BTreeMap<String, String>,
@@ -80,7 +80,11 @@ impl ComposeParts {
         let found = self.databases.iter().find(|(source, _)| source.engine == engine);
         let Some((source, logins)) = found else { return };
         wanted.logins.clone_from(logins);
-        wanted.extension = source.extensions.iter().find(|extension| *extension == POSTGIS).cloned();
+        wanted.extension = source
+            .extensions
+            .iter()
+            .find(|extension| IMAGE_EXTENSIONS.contains(&extension.as_str()))
+            .cloned();
 
         // A database that the user has named exists, and keeps its settings.
         if wanted.engine.is_none() {

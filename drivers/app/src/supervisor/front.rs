@@ -427,7 +427,7 @@ impl Connection {
 
         let stream = self.open(source).await?;
         match &self.server.tls {
-            Some(identity) if self.server.has_secure_process => {
+            Some(identity) if self.server.has_secure_process && self.other_port.is_none() => {
                 handshake(identity.connect(stream).await?).await
             }
             _ => handshake(stream).await,

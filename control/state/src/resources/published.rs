@@ -8,6 +8,7 @@ use scp_model::{
     app::Program,
     message,
     network::{egress::TUNNEL_PORT, node::ForwardProtocol, tunnel::WIREGUARD_PORT},
+    node::Node,
     site::{
         Front, LoadBalancer, Site,
         ports::{PORTS_MAX, PublishedPort, ServicePort},
@@ -144,6 +145,18 @@ impl State {
         if self.level < Level::FIFTH || self.derived.resources.subdomains.is_empty() {
             return BTreeSet::new();
         }
+        // Guests appear with their server's address. As a trusted proxy they could claim any client's, and pass every staff network.
+        if self.nodes.values().any(|node| self.is_trusted_proxy(node)) {
+            return BTreeSet::new();
+        }
+
         [self.app_settings().http_port, self.app_settings().https_port].into()
+    }
+
+    fn is_trusted_proxy(&self, node: &Node) -> bool {
+        let proxies = &self.app_settings().trusted_proxies;
+        let interfaces = node.interfaces.iter().map(|interface| interface.address);
+        let mut addresses = interfaces.chain([node.profile.mesh_address.ip(), node.profile.api_address.ip()]);
+        addresses.any(|address| proxies.iter().any(|proxy| proxy.contains(address)))
     }
 }

@@ -1,4 +1,4 @@
-# For ports.txt. n2 is outside the city: it has the registry, and is the client.
+# For ports.txt. n2 is outside the city: it has the registry, and is the client. The source demo uses some functions too.
 
 start_forge_registry() {
     local REGISTRY=10.77.0.12:5000
@@ -6,11 +6,9 @@ start_forge_registry() {
     soon registry_answers && publish_image forge:1 '{}' /usr/bin/perl
 }
 
-# Two sites, a TCP port and a UDP port. The last three answer with their client's address.
-forge_project() {
-    mkdir -p forge/code/cgi-bin
-    printf '#!/bin/sh\nprintf "\\r\\nstaff from $REMOTE_ADDR"\n' >forge/code/cgi-bin/who && chmod +x forge/code/cgi-bin/who
-    cat >forge/code/answer.pl <<'PERL'
+# write_answer_script FILE: `perl FILE tcp|udp PORT` answers each client with its address.
+write_answer_script() {
+    cat >"$1" <<'PERL'
 $is_udp = $ARGV[0] eq "udp";
 socket(S, 2, $is_udp ? 2 : 1, 0) && bind(S, pack("Snx12", 2, $ARGV[1])) or die $!;
 sub answer { "$ARGV[0] from " . join(".", unpack("x4C4", $_[0])) . "\n" }
@@ -18,6 +16,13 @@ if ($is_udp) { send(S, answer($peer), 0, $peer) while $peer = recv(S, $data, 99,
 listen(S, 5);
 while ($peer = accept(C, S)) { syswrite(C, answer($peer)); close(C) }
 PERL
+}
+
+# Two sites, a TCP port and a UDP port. The last three answer with their client's address.
+forge_project() {
+    mkdir -p forge/code/cgi-bin
+    printf '#!/bin/sh\nprintf "\\r\\nstaff from $REMOTE_ADDR"\n' >forge/code/cgi-bin/who && chmod +x forge/code/cgi-bin/who
+    write_answer_script forge/code/answer.pl
     cat >forge/compose.yaml <<'YAML'
 x-box: &box {image: '10.77.0.12:5000/forge:1', mem_limit: 64m, stop_grace_period: 1s, volumes: ['./code:/code:ro']}
 services:

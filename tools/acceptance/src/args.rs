@@ -94,6 +94,8 @@ pub enum Part {
     Images,
     /// Third-party applications get a major update under load: failed migrations, a second writer, and a power cut in each step
     Updates,
+    /// A Compose file with a Dockerfile follows git and an image's tag under load: a good commit, a bad one, and a power cut
+    Source,
     /// A dump and an OVA are imported although the upload is cut, the client is killed and a server loses power
     Operations,
     /// All servers are destroyed, and new ones restore WordPress, PostgreSQL, a VM and a volume of 2 TiB from a backup target

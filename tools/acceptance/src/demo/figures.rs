@@ -17,6 +17,7 @@ pub enum Goal {
     AtLeast(u64),
     AtMost(f64),
     True,
+    False,
 }
 
 pub const ZERO: Goal = Goal::Exactly(0);
@@ -31,6 +32,7 @@ impl Goal {
             Self::Exactly(expected) => *value == expected,
             Self::AtLeast(least) => value.as_u64() >= Some(least),
             Self::True => *value == true,
+            Self::False => *value == false,
         }
     }
 
@@ -47,6 +49,7 @@ impl fmt::Display for Goal {
             Self::Exactly(expected) => write!(f, "{expected}"),
             Self::AtLeast(least) => write!(f, "{least} or more"),
             Self::True => write!(f, "true"),
+            Self::False => write!(f, "false"),
         }
     }
 }
@@ -161,11 +164,12 @@ mod tests {
 
     #[test]
     fn a_figure_that_is_missing_or_wrong_breaks_its_promise() {
-        let cases: [(Goals, _, _, _); 4] = [
+        let cases: [(Goals, _, _, _); 5] = [
             (&[("a", Goal::Exactly(5))], json!(5), json!(4), "a is 4, and the promise is 5"),
             (&[("a", Goal::AtLeast(1))], json!(1), json!(0), "a is 0, and the promise is 1 or more"),
             (&[("a", Goal::AtMost(5.0))], json!(5), json!(5.1), "a is 5.1, above 5"),
             (&[("a", Goal::True)], json!(true), json!(false), "a is false, and the promise is true"),
+            (&[("a", Goal::False)], json!(false), json!(true), "a is true, and the promise is false"),
         ];
 
         for (goals, good, bad, message) in cases {

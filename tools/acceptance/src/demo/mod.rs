@@ -37,6 +37,7 @@ mod release_upgrade;
 mod restart;
 pub mod seeded;
 mod shutdown;
+mod source;
 mod sovereignty;
 mod storage;
 mod summary;
@@ -113,6 +114,7 @@ fn scenario(part: Part) -> Play {
         Part::Compose => Play::Separate(compose::play),
         Part::Images => Play::Separate(compose::stock::play),
         Part::Updates => Play::Separate(updates::play),
+        Part::Source => Play::Separate(source::play),
         Part::Legacy => Play::Separate(legacy::play),
         Part::Disaster => Play::Separate(disaster::play),
     }
@@ -125,9 +127,12 @@ fn servers(part: Part) -> Options {
         Part::Cities | Part::Pilots | Part::Console | Part::Theft => 4,
         Part::Sovereignty => 5,
         // One more server has the town's own services.
-        Part::Townhall | Part::ReleaseUpgrade | Part::StoppedUpgrade | Part::Outages | Part::Updates => {
-            SERVERS.len() + 1
-        }
+        Part::Townhall
+        | Part::ReleaseUpgrade
+        | Part::StoppedUpgrade
+        | Part::Outages
+        | Part::Updates
+        | Part::Source => SERVERS.len() + 1,
         // Three servers that are destroyed, three replacements, the backup target, and a trial city.
         Part::Disaster => 8,
         _ => SERVERS.len(),

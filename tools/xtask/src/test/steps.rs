@@ -98,6 +98,7 @@ pub const NIGHTLY: &[TestStep] = &[
     ("compose-config", suites::compose_config),
     ("images", || demo_part(Part::Images)),
     ("updates", || demo::updates::check().map(|()| ONE_PASSED)),
+    ("source", || demo_part(Part::Source)),
     ("operations", || demo_part(Part::Operations)),
     ("disaster", || demo::disaster::check("sftp").map(|()| ONE_PASSED)),
     ("disaster-s3", || demo::disaster::check("s3").map(|()| ONE_PASSED)),

@@ -76,6 +76,8 @@ scp_model::catalogue! {
     moved_app_left_trash_and_backups(app) = "The former project keeps {app} in its trash, and the backups from before the move, until they expire";
     last_backup_failed(what, target) = "{what} was not saved to {target}, so the application stays where it is";
     awaiting_last_backup(what, target) = "saving {what} to {target}";
+    move_has_closed_database(database) = "{database} is moving to another project, and takes no connection until the move has ended";
+    move_meets_sessions(database) = "{database} still has a client, or does not answer, so the application stays where it is. Disconnect the client, and repeat the move";
     move_needs_target() = "a move goes through a backup, and no target can save the application's project now";
     last_restore_point_up_to(to, at) = "The last restore point up to {to} is of {at}. Changes after it are not restored.";
     mariadb_restores_whole_seconds(after, before) = "MariaDB restores whole seconds, so it can have changes up to {after}. To leave out that second, restore to {before}.";

@@ -23,6 +23,7 @@ pub mod moment;
 mod moving;
 mod proof;
 mod select;
+pub mod sessions;
 pub(crate) mod verdict;
 mod verify;
 pub mod volume;

@@ -32,7 +32,7 @@ use super::{
     Point, Purpose, Request,
     adapt::Adapter,
     data::{await_change, renew},
-    in_place, moment, note, waiting,
+    in_place, moment, note, sessions, waiting,
 };
 use crate::texts;
 
@@ -68,7 +68,11 @@ impl Request {
         let subject = Subject::Resource(ResourceKey { kind: Kind::App, id: app });
         let object = call.made(state.saved_object(subject))?;
         let project = call.made(state.project_of(subject))?;
-        let Some(repository) = moment::writable_repositories(call, project).into_iter().next() else {
+        let mut items = state.stores_of(subject);
+        items.push(Subject::Project(project));
+        let can_save_all = |key: &RepositoryKey| items.iter().all(|item| can_save(call, key, *item));
+        let Some(repository) = moment::writable_repositories(call, project).into_iter().find(can_save_all)
+        else {
             return Err(no_target());
         };
 
@@ -92,6 +96,12 @@ impl Request {
     }
 }
 
+/// Whether a request for an item's backup would be served: its data exists, no hold applies, and its last attempt has not failed.
+fn can_save(call: &Call, key: &RepositoryKey, item: Subject) -> bool {
+    let standings = call.state.backup_standings(&key.target, call.cluster().now());
+    standings.iter().any(|standing| standing.item == item && standing.status.failure.is_none())
+}
+
 fn no_target() -> Problem {
     Problem::new(Code::WrongState, texts::move_needs_target())
         .remedy(texts::see_state().colon(&"scpctl backup target list"))
@@ -105,7 +115,9 @@ pub(super) async fn save(run: &mut Run, request: &Request) -> Result<Point, Prob
 
     let subject = request.object.subject;
     let (id, _) = run.call.made(request.moved_app())?;
+    sessions::close(run, subject).await?;
     in_place::stop(run, &[subject]).await?;
+    sessions::await_end(run, subject).await?;
 
     let state = run.call.state.clone();
     let basis = state.move_basis(run.call.made(state.app(id))?);
@@ -148,7 +160,7 @@ async fn save_item(run: &mut Run, key: &RepositoryKey, item: Subject) -> Result<
             return Ok(());
         }
 
-        if Instant::now() > deadline {
+        if Instant::now() > deadline || !can_save(&run.call, key, item) {
             return Err(unsaved(&title, key));
         }
         await_change(run).await?;
@@ -231,6 +243,7 @@ pub(super) async fn hand_over(run: &mut Run, request: &Request, successor: Subje
         &SwitchData { subject: successor, replacements: Vec::new(), firmware: None },
     )
     .await?;
+    sessions::await_end(run, request.object.subject).await?;
 
     let (app, destination) = run.call.made(request.moved_app())?;
     let LastBackup { basis, power, .. } = run.call.made(LastBackup::of(run))?;

@@ -412,6 +412,7 @@ pub(crate) async fn connect(
 ) -> Answer {
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(database.project))?;
+    scp_operations::restore::sessions::may_connect(&call, database.key())?;
 
     let admitted = console::place(&call, upgrade)?;
     let subject = Subject::Resource(database.key());

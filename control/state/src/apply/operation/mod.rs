@@ -328,7 +328,9 @@ impl Change<'_> {
                 && !operation.created.contains(&source);
             let is_elsewhere =
                 |created: &Subject| self.state.project_of(*created).is_some_and(|other| other != project);
-            let is_move = operation.work.recreates() && operation.created.iter().any(is_elsewhere);
+            let is_move = self.state.level >= Level::FIFTH
+                && operation.work.recreates()
+                && operation.created.iter().any(is_elsewhere);
             if (is_copy || is_move) && operation.work.subject() == source && !operation.is_published {
                 self.store_operation(Operation {
                     phase: OperationPhase::Cancelled,

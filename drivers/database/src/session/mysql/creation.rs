@@ -11,10 +11,11 @@ use crate::session::pattern;
 
 static CREATION: LazyLock<Regex> = LazyLock::new(|| {
     pattern(concat!(
-        r"^(?:\s|/\*[^!m][^*]*\*/|--\s.*\n|#.*\n)*",
+        r"^(?:\s|/\*[^!m*][^*]*\*/|--(?:[ \t\r].*)?\n|#.*\n)*",
         r"(?<head>create\s+(?:database|schema)\s+(?:if\s+not\s+exists\s+|/\*!\d*\s*if\s+not\s+exists\s*\*/\s*)?)",
         r"(?:`(?<quoted>[\w.-]+)`|(?<bare>\w+))",
-        r#"(?<options>(?:\s(?:[^;'"\\]|'[^'\\]*'|"[^"\\]*")*)?)(?<rest>;(?s:.*)|$)"#
+        r#"(?<options>(?:\s(?:[\w\s=]|'[^'\\]*'|"[^"\\]*"|`\w+`|/\*[^*]*\*/|(?:--[ \t]|#).*(?:\n|$))*)?)"#,
+        r"(?<rest>;(?s:.*)|$)"
     ))
 });
 
@@ -40,12 +41,12 @@ impl<'a> Creation<'a> {
         Some(Self { head: part("head")?, name, options: part("options")?, rest: part("rest")? })
     }
 
-    /// One compound statement, so that the client gets one reply. If the procedure is missing or the user may not call it, the
-    /// engine refuses the creation itself.
+    /// One compound statement, so that the client gets one reply. If the procedure is missing, or the client or its user cannot
+    /// call it, the engine decides by the grants that exist.
     fn with_grant(&self) -> Vec<u8> {
         let Self { head, name, options, rest } = self;
         let call = format!(
-            "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR 1305, 1370 BEGIN END; CALL mysql.scp_allow_database('{name}'); "
+            "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR 1305, 1312, 1370 BEGIN END; CALL mysql.scp_allow_database('{name}'); "
         );
         let name = format!("`{name}`");
         let parts: [&[u8]; 6] = [call.as_bytes(), head, name.as_bytes(), options, b"\n; END", rest];
@@ -81,14 +82,20 @@ mod tests {
                 " `a-b` COMMENT 'c;d'\n; END; USE x",
             ),
             ("CREATE DATABASE /*!32312 IF NOT EXISTS*/ `a` /*!40100 CHARSET utf8 */", "utf8 */\n; END"),
+            ("CREATE DATABASE a -- b; DROP TABLE c", "`a` -- b; DROP TABLE c\n; END"),
         ];
         for (query, end) in cases {
             assert!(allowed(query).ends_with(end), "{query}");
         }
 
-        for query in
-            ["SELECT 'CREATE DATABASE a'", "CREATE DATABASE `a'b`", "CREATE DATABASE a$b", "CREATE TABLE a"]
-        {
+        for query in [
+            "SELECT 'CREATE DATABASE a'",
+            "--\nSELECT '\nCREATE DATABASE a;'",
+            "/**/ SELECT '*/ CREATE DATABASE a;'",
+            "CREATE DATABASE `a'b`",
+            "CREATE DATABASE a$b",
+            "CREATE TABLE a",
+        ] {
             assert_eq!(allowed(query), query);
         }
     }

@@ -6,7 +6,7 @@ use bytes::{BufMut, BytesMut};
 use scp_model::app::logins::{self, LoginAttempt};
 
 use super::{
-    Session, Traffic, bound, put, refused,
+    Session, Traffic, bound, execute, put, refused,
     scram::{self, BOUND, Challenge, PLAIN, Proven, Verifier},
 };
 use crate::{
@@ -35,6 +35,14 @@ const CHALLENGE: [u8; 4] = [0, 0, 0, 11];
 const LAST_WORD: [u8; 4] = [0, 0, 0, 12];
 
 type Parameters = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// Has a row if the user is no owner, and was admitted only because PostgreSQL opens a new database to `PUBLIC`. Until the primary
+/// has prepared that database, nothing in it confines read-only and restricted users.
+const LACKS_OWN_GRANT: &[u8] = b"SELECT 1 FROM pg_catalog.pg_database
+    WHERE datname = pg_catalog.current_database() AND datdba = pg_catalog.to_regrole('scp_owners')
+    AND NOT pg_catalog.pg_has_role(SESSION_USER, datdba, 'MEMBER') AND NOT EXISTS (
+        SELECT FROM pg_catalog.aclexplode(datacl) WHERE privilege_type = 'CONNECT'
+        AND CASE WHEN grantee <> 0 THEN pg_catalog.pg_has_role(SESSION_USER, grantee, 'MEMBER') END)";
 
 /// The data needed to log in again.
 #[derive(Default)]
@@ -106,6 +114,11 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
             replies.clear();
             key = login.replace_session(ends, route, &mut replies).await;
         }
+    }
+
+    let is_in_bound_database = gate.as_ref().is_some_and(|gate| !gate.is_other_schema(&name));
+    if key.is_ok() && !is_in_bound_database && !execute(ends, LACKS_OWN_GRANT, &[]).await?.is_empty() {
+        return Err(refuse(ends, b"42501", &format!("permission denied for database \"{name}\"")));
     }
     ends.client.output.extend_from_slice(&replies);
     let alias = route.alias(key?);

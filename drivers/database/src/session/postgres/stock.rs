@@ -17,7 +17,7 @@ static CANDIDATE: LazyLock<Regex> = LazyLock::new(|| {
 /// Comments, strings, names, the start of a dollar quote, and punctuation.
 static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
     pattern(concat!(
-        r#"--.*|(?s:/\*.*?\*/)|e'(?:[^'\\]|\\(?s:.)|'')*'|'[^']*'|"(?:[^"]|"")*""#,
+        r#"--[^\r\n]*|(?s:/\*.*?\*/)|e'(?:[^'\\]|\\(?s:.)|'')*'|'[^']*'|"(?:[^"]|"")*""#,
         r"|\$(?:[a-z_\x80-\xff][\w\x80-\xff]*)?\$|[\w\x80-\xff][\w$\x80-\xff]*|\S"
     ))
 });
@@ -60,7 +60,7 @@ fn tokens(query: &[u8]) -> Option<Vec<Token>> {
 /// Whether the token after `before`, the earlier words of its statement, is an owner or a grantee.
 fn is_role(before: &[&str]) -> bool {
     match before {
-        ["alter", .., "rename", "owner", "to"] | ["alter", .., "column", "owner", "to"] => false,
+        ["alter", .., "rename" | "column" | "constraint" | "attribute", "owner", "to"] => false,
         ["alter", .., "owner", "to"]
         | ["create", "database", _, .., "owner"]
         | ["create", "database", _, .., "owner", "="]
@@ -162,6 +162,8 @@ mod tests {
             "SELECT 'a\\'; ALTER TABLE t OWNER TO desk; '",
             "/* /* */ ; ALTER TABLE t OWNER TO desk */",
             "ALTER TABLE t RENAME COLUMN owner TO desk",
+            "ALTER TABLE t RENAME CONSTRAINT owner TO desk",
+            "-- a\rSELECT '\nALTER TABLE t OWNER TO desk --'",
             "ALTER TABLE t OWNER TO clerk",
             "GRANT clerk TO desk",
             "CREATE EXTENSION pg_trgm",

@@ -1,7 +1,7 @@
 //! Connects a [job that reads a source](scp_workflow::job::source) to its server, if the project's network rules allow that.
 //!
 //! The name is resolved once, and the connection goes to an address that was checked. As for builds, the outbound proxy gets a name
-//! only if an administrator trusts its domain.
+//! only if an administrator trusts its domain, or has made it a mirror of images.
 
 use std::{
     io,
@@ -60,7 +60,7 @@ async fn connect(state: &State, project: ProjectId, host: &str, port: u16) -> Re
     let is_name = !host.starts_with('[') && host.parse::<IpAddr>().is_err();
     if let Some(proxy) = &proxy
         && is_name
-        && proxy.resolves_for_builds(&host.to_ascii_lowercase())
+        && (proxy.resolves_for_builds(&host.to_ascii_lowercase()) || is_image_mirror(state, host))
     {
         return outbound::connect(proxy, host, port).await.map_err(unreachable);
     }
@@ -75,6 +75,13 @@ async fn connect(state: &State, project: ProjectId, host: &str, port: u16) -> Re
         None => connect_to_any(&addresses, port).await,
     };
     connected.map_err(unreachable)
+}
+
+fn is_image_mirror(state: &State, host: &str) -> bool {
+    state.app_settings().registries.images.values().any(|url| {
+        let mirror = url.strip_prefix("https://").and_then(|rest| rest.split([':', '/']).next());
+        mirror.is_some_and(|mirror| mirror.eq_ignore_ascii_case(host))
+    })
 }
 
 async fn connect_to_any(addresses: &[Ipv4Addr], port: u16) -> io::Result<TcpStream> {

@@ -46,6 +46,7 @@ scp_model::catalogue! {
     choose_another_backup_with_or() = "Choose another backup with --to or --from";
     database_has_users_passwords_inner(name) = "Database {name} has the users, passwords and inner databases of its original";
     vm_stays_stopped_because_would(name) = "VM {name} stays stopped, because it would run the jobs of its original";
+    restored_app_does_not_follow(name) = "{name} does not deploy newer versions by itself here. To let it";
     restored_quietly(name) = "{name} is quiet: it sends no mail, runs no cron jobs, workers or database events, and opens no connections. To allow them";
     app_does_not_get_worker(name, worker) = "App {name} does not get the worker {worker}. A push adds it again";
     app_stays_stopped_because_services(name) = "App {name} stays stopped, because its services may repeat the original's jobs and mail";

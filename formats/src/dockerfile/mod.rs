@@ -128,7 +128,7 @@ pub fn architecture() -> &'static str {
 }
 
 /// Whether a file's name is `Dockerfile` or a usual variant of it, such as `Dockerfile.production`.
-pub(crate) fn is_dockerfile(name: &str) -> bool {
+pub fn is_dockerfile(name: &str) -> bool {
     const OTHER_FORMATS: [&str; 9] = ["zip", "tar", "gz", "tgz", "zst", "war", "jar", "yaml", "yml"];
 
     let mut parts = path::file_name(name).split('.');

@@ -11,7 +11,10 @@ use scp_client::{problem::Code, v1::Problem};
 use scp_model::{
     Digest, ImageId, Kind, Level, Name, OperationId, ProjectId, ResourceId, ResourceKey, ServiceActivity,
     Subject, VmId,
-    app::{App, Scale},
+    app::{
+        App, Scale,
+        source::{AppSource, SourceUpdates},
+    },
     backup::saved::{SavedRecord, SavedSpec},
     database::{Database, Encryption},
     network::{
@@ -361,6 +364,7 @@ impl Adapter<'_> {
                     ));
                 }
             }
+            (SavedSpec::Resource(Spec::App(app)), _) => self.stop_following(&record.name, &mut app.source),
             (SavedSpec::Resource(Spec::Port(port)), _) => port.vm = None,
             (SavedSpec::Resource(Spec::Volume(volume)), Subject::Resource(key)) => {
                 let saved = source.and_then(|source| source.volumes().remove(&key.id));
@@ -382,6 +386,21 @@ impl Adapter<'_> {
         }
 
         Ok(())
+    }
+
+    /// The follower has agreed only to updates of the original, and the saved versions may lack one that has failed since.
+    fn stop_following(&self, name: &Name, source: &mut AppSource) {
+        source.versions.clear();
+        source.problem = None;
+        if !matches!(source.updates, SourceUpdates::Follow(_)) {
+            return;
+        }
+
+        source.updates = SourceUpdates::Notify;
+        if self.request.in_place.is_none() {
+            let follow = format!("scpctl app source set {name} --updates follow");
+            self.say(texts::restored_app_does_not_follow(&name).colon(&follow));
+        }
     }
 
     /// Names the command that activates a quiet object. One command activates all parts of a copy.

@@ -2,7 +2,11 @@
 
 use scp_model::{
     Actor, Subject, Text,
-    app::source::{GitSource, SourceUpdates, SourceVersion, SourceVersionPhase, short_id},
+    app::{
+        Program,
+        dockerfile::IMAGE_PREFIX,
+        source::{GitSource, SourceUpdates, SourceVersion, SourceVersionPhase, short_id},
+    },
     unit::sandbox::Power,
 };
 use scp_state::{State, apps::AppRecord};
@@ -13,8 +17,13 @@ use super::{
 };
 use crate::{texts, v1};
 
+/// The services' images that are in a registry. One that is built from a Dockerfile is in none.
+pub(crate) fn pulled_images(program: &Program) -> impl Iterator<Item = &str> {
+    program.images().into_iter().filter(|image| !image.starts_with(IMAGE_PREFIX))
+}
+
 fn has_source(app: AppRecord<'_>) -> bool {
-    app.spec.source.git.is_some() || app.spec.template.program.is_composed()
+    app.spec.source.git.is_some() || pulled_images(&app.spec.template.program).next().is_some()
 }
 
 /// Whether the city looks for newer versions of an application. A copy has the source of its original, but is quiet.

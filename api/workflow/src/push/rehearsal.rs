@@ -30,6 +30,8 @@ impl AppPush {
             default_route: None,
             // A stopped copy would pass without having started the release.
             running: None,
+            // The copy needs no login of the repository, and must not follow it.
+            source: None,
             ..self.change
         };
         let mut shares = Vec::from_iter(self.shares);

@@ -11,12 +11,12 @@ use scp_client::{
 };
 use scp_model::{
     ProjectId,
-    app::source::{GitSource, split_path},
+    app::source::GitSource,
     operation::{OperationKind, OperationUpdate, Workflow},
 };
 use scp_workflow::job::{
     Job,
-    source::{NewestVersion, SourceJob},
+    source::{NewestVersion, SourceJob, directory_and_file},
 };
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -57,7 +57,7 @@ impl Steps for CheckoutSteps {
             name: work.name.to_string(),
             commit,
             branch,
-            compose_file: split_path(&git.path).1.map(Into::into),
+            compose_file: directory_and_file(&git.path).1.map(Into::into),
             is_host_key_new: git.host_key.is_empty() && !host_key.is_empty(),
             host_key,
             path: git.path,

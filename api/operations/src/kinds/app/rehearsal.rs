@@ -222,7 +222,14 @@ impl Twins<'_> {
 
         let Site { allows_http, access, .. } = app.site;
         let site = Site { omits_default_route: true, allows_http, access, ..Site::default() };
-        App { site, power: Power::Running, publication: None, admin_only: None, ..app }
+        App {
+            site,
+            power: Power::Running,
+            publication: None,
+            admin_only: None,
+            source: Box::default(),
+            ..app
+        }
     }
 
     /// Copies all data as of one moment, and waits until the copies have it.

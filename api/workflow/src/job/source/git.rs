@@ -9,10 +9,10 @@ use std::{
 
 use scp_model::{
     Text,
-    app::source::{GitAddress, GitSource, is_commit, split_path},
+    app::source::{GitAddress, GitSource, is_commit},
 };
 
-use super::{NewestVersion, Place, local_failure, output_of};
+use super::{NewestVersion, Place, directory_and_file, local_failure, output_of};
 use crate::{Error, Result, job::Context, texts};
 
 /// Answers git's request for a login. `printf` is built in, so the token is on no command line.
@@ -124,7 +124,7 @@ impl<'a> Git<'a> {
         self.run(&["init", "--quiet", "--bare", "--template=", "--object-format", hash])?;
         self.run(&["fetch", "--quiet", "--depth=1", "--no-tags", "--", &self.source.url, commit])?;
 
-        let (directory, _) = split_path(&self.source.path);
+        let (directory, _) = directory_and_file(&self.source.path);
         let tree = if directory.is_empty() { commit.to_owned() } else { format!("{commit}:{directory}") };
         let Ok(entries) = self.run(&["ls-tree", "-r", &tree]) else {
             return Err(Error::usage(texts::commit_has_no_directory(&directory))

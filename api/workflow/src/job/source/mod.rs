@@ -16,7 +16,8 @@ use std::{
     process::{Command, Stdio},
 };
 
-use scp_model::app::source::{GitAddress, GitSource, GitTransport};
+use scp_formats::dockerfile::is_dockerfile;
+use scp_model::app::source::{GitAddress, GitSource, GitTransport, split_path};
 use serde::{Deserialize, Serialize};
 
 use super::{Context, Outcome};
@@ -89,6 +90,12 @@ impl SourceJob {
         };
         Ok(Outcome { newest, ..Outcome::default() })
     }
+}
+
+/// Splits a path in a repository into the application's directory, and the Compose file or Dockerfile if it names one.
+pub fn directory_and_file(path: &str) -> (&str, Option<&str>) {
+    let (directory, file) = path.rsplit_once('/').unwrap_or(("", path));
+    if is_dockerfile(file) { (directory, Some(file)) } else { split_path(path) }
 }
 
 fn local_failure(error: io::Error) -> Error {

@@ -50,7 +50,7 @@ pub struct GitOptions {
     /// The branch of the git repository; later pushes keep it [default: the repository's own]
     #[arg(long, value_name = "NAME")]
     branch: Option<String>,
-    /// The application's directory or Compose file in the git repository; later pushes keep it
+    /// The application's directory, Compose file or Dockerfile in the git repository; later pushes keep it
     #[arg(long = "path", value_name = "PATH")]
     git_path: Option<String>,
     /// The user at the git server over HTTPS, whose token is asked for; later pushes keep both

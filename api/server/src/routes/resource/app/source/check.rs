@@ -1,19 +1,22 @@
 //! Compares the live release with the newest versions of its branch and of its images' tags.
 
+use std::collections::BTreeMap;
+
 use scp_api_core::{call::Call, staging};
 use scp_model::{
-    ResourceId,
+    ProjectId, ResourceId,
     app::{
         Template,
         pull::{CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE},
+        settings::DEFAULT_IMAGE_REGISTRY,
     },
     encryption::secret::key_of,
 };
 use scp_operations::kinds::app::checkout::find_newest;
-use scp_workflow::job::source::{RegistryImage, SourceJob};
+use scp_workflow::job::source::{NewestVersion, RegistryImage, SourceJob};
 
 use super::{super::services, record};
-use crate::v1::Problem;
+use crate::{v1::Problem, view};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Extent {
@@ -52,7 +55,7 @@ pub(super) async fn run(call: &mut Call, id: ResourceId, extent: Extent) -> Resu
     let mut found = Vec::new();
     let mut outcome = Ok(());
     for Query { image, live, job } in queries {
-        match find_newest(call, project, job).await {
+        match ask(call, project, job).await {
             Ok(newest) => found.push((image, live, newest)),
             Err(problem) => outcome = outcome.and(Err(problem)),
         }
@@ -73,12 +76,36 @@ pub(super) async fn run(call: &mut Call, id: ResourceId, extent: Extent) -> Resu
     outcome
 }
 
+/// Like a pull, this tries an image's mirror before its own registry.
+async fn ask(call: &Call, project: ProjectId, job: SourceJob) -> Result<NewestVersion, Problem> {
+    if let SourceJob::FindDigest(wanted) = &job
+        && let Some(image) = name_at_mirror(&wanted.image, &call.state.app_settings().registries.images)
+    {
+        let mirrored = SourceJob::FindDigest(RegistryImage { image, ..wanted.clone() });
+        if let Ok(newest) = find_newest(call, project, mirrored).await {
+            return Ok(newest);
+        }
+    }
+    find_newest(call, project, job).await
+}
+
+/// The image's name at the mirror of its registry, if that has one. A build's `build-image.sh` has the same rule.
+fn name_at_mirror(image: &str, mirrors: &BTreeMap<String, String>) -> Option<String> {
+    let (registry, path) = match image.split_once('/') {
+        Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => (host, path.to_owned()),
+        Some(_) => (DEFAULT_IMAGE_REGISTRY, image.to_owned()),
+        None => (DEFAULT_IMAGE_REGISTRY, format!("library/{image}")),
+    };
+    let mirror = mirrors.get(registry)?.strip_prefix("https://")?;
+    Some(format!("{mirror}/{path}"))
+}
+
 /// `running` has the references of the services' images, each with its digest. An image that the Compose file names by its digest
 /// cannot change.
 fn image_queries(template: &Template, running: Vec<String>) -> Vec<Query> {
     let variable = |name: &str| template.env.get(name).cloned().unwrap_or_default();
     let mut queries = Vec::new();
-    for image in template.program.images() {
+    for image in view::pulled_images(&template.program) {
         let digest = running.iter().find_map(|reference| reference.strip_prefix(image)?.strip_prefix('@'));
         let Some(digest) = digest else { continue };
 
@@ -91,4 +118,25 @@ fn image_queries(template: &Template, running: Vec<String>) -> Vec<Query> {
         queries.push(Query { image: Some(image.into()), live: Some(digest.into()), job });
     }
     queries
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_is_looked_up_at_the_mirror_of_its_registry() {
+        let mirrors = BTreeMap::from([
+            (DEFAULT_IMAGE_REGISTRY.to_owned(), "https://mirror.example/cache".to_owned()),
+            ("vendor.example:5000".to_owned(), "https://mirror.example/vendor".to_owned()),
+        ]);
+        for (image, expected) in [
+            ("wiki:1", Some("mirror.example/cache/library/wiki:1")),
+            ("town/wiki:1", Some("mirror.example/cache/town/wiki:1")),
+            ("vendor.example:5000/wiki:1", Some("mirror.example/vendor/wiki:1")),
+            ("other.example/wiki:1", None),
+        ] {
+            assert_eq!(name_at_mirror(image, &mirrors).as_deref(), expected, "{image}");
+        }
+    }
 }

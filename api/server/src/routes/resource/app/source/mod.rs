@@ -69,7 +69,7 @@ pub(super) fn change(
 }
 
 fn change_source(lookup: &Lookup<'_>, app: &mut App, asked: &v1::AppSourceChange, invalid: &mut Invalid) {
-    let is_composed = app.template.program.is_composed();
+    let pulls_images = view::pulled_images(&app.template.program).next().is_some();
     let source = &mut *app.source;
     let former = source.git.take();
     source.git = match &asked.git {
@@ -96,7 +96,7 @@ fn change_source(lookup: &Lookup<'_>, app: &mut App, asked: &v1::AppSourceChange
     }
     source.problem = None;
 
-    let has_source = source.git.is_some() || is_composed;
+    let has_source = source.git.is_some() || pulls_images;
     let is_asked_to_follow = asked.updates == Some(v1::AppUpdates::Follow);
     invalid.check(
         has_source || !is_asked_to_follow || asked.git.is_some(),

@@ -174,7 +174,8 @@ pub(super) async fn settle(own: &mut Call, id: ResourceId, operation: OperationI
         None => SourceVersionPhase::Waiting,
         Some((OperationPhase::Running, _)) => return Ok(()),
         Some((OperationPhase::Succeeded, _)) => SourceVersionPhase::Live,
-        Some((OperationPhase::Cancelled, _)) => SourceVersionPhase::Left,
+        // The next check corrects this if the version is live.
+        Some((OperationPhase::Cancelled | OperationPhase::Unknown, _)) => SourceVersionPhase::Left,
         Some((OperationPhase::Failed, error)) => {
             // The causes can quote the application's log, which is not for everybody who gets its alerts.
             let why = error.map(|problem| summary(&Problem { reason: None, ..problem })).unwrap_or_default();

@@ -5,6 +5,7 @@ use scp_model::{
     ResourceId,
     app::{
         Template,
+        dockerfile::sources_of,
         pull::{CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE},
     },
     encryption::secret::key_of,
@@ -74,11 +75,11 @@ pub(super) async fn run(call: &mut Call, id: ResourceId, extent: Extent) -> Resu
 }
 
 /// `running` has the references of the services' images, each with its digest. An image that the Compose file names by its digest
-/// cannot change.
+/// cannot change, and one that the city builds is in no registry.
 fn image_queries(template: &Template, running: Vec<String>) -> Vec<Query> {
     let variable = |name: &str| template.env.get(name).cloned().unwrap_or_default();
     let mut queries = Vec::new();
-    for image in template.program.images() {
+    for image in template.program.images().into_iter().filter(|image| sources_of(image).is_none()) {
         let digest = running.iter().find_map(|reference| reference.strip_prefix(image)?.strip_prefix('@'));
         let Some(digest) = digest else { continue };
 

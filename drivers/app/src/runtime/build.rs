@@ -153,8 +153,12 @@ pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &m
         }
     }
 
+    let images = images_to_pull(site.spec, &site.files.package)?;
     if program.runtime == Runtime::Oci {
-        offer_live_release(site.spec).await?;
+        // The cache may have all that a Dockerfile needs.
+        if !program.is_composed() || !images.is_empty() {
+            offer_live_release(site.spec).await?;
+        }
         let mirrors: Vec<String> =
             registries.images.iter().map(|(host, url)| format!("{host}={url}")).collect();
         launch.process.environment.insert("SCP_IMAGE_MIRRORS".into(), mirrors.join(" "));
@@ -166,7 +170,7 @@ pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &m
     if program.is_composed() {
         // The first argument after the script becomes `$0`.
         launch.process.arguments.push("sh".into());
-        for image in images_to_pull(site.spec, &site.files.package)? {
+        for image in images {
             let dir = image_dir(&image);
             launch.process.arguments.extend([image, dir]);
         }

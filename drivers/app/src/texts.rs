@@ -8,7 +8,7 @@ scp_model::catalogue! {
     base_left_cache(image) = "{image} has just been removed from the server's cache; push again";
     copied_path_missing(path) = "{path} does not exist, or .dockerignore excludes it";
     stage_has_too_many_steps(limit) = "the stage has more than {limit} steps that change files";
-    cannot_be_mounted_in_step() = "a mount needs a file or a directory as its source, and a target outside /proc, /dev and /sys";
+    cannot_be_mounted_in_step() = "a mount needs a file or a directory as its source, and a target outside /proc, /dev, /sys and the other mounts";
     step_made_no_progress(seconds) = "the command made no progress for {seconds} s";
     member_trouble(service, trouble) = "service {service} {trouble}";
     member_not_ready(service) = "service {service} is not ready yet";

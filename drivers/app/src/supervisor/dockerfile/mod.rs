@@ -8,6 +8,7 @@
 //! # Guarantees
 //! - A `RUN` has the sandbox of any image, and none of the application's variables. No process of it outlives its step.
 //! - The node's root opens a stage's files only through a [`Tree`], and only while no process of the tenant runs.
+//! - The pull's sandbox still exists and can rename the build's files, so their directories are reached by descriptor.
 //! - A layer enters the cache only when its step has succeeded.
 
 mod copy;
@@ -15,7 +16,9 @@ mod run;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    fs::{self, File},
+    io,
+    os::fd::AsRawFd,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -108,6 +111,11 @@ fn sources(package: &Path, program: &Program) -> io::Result<Vec<Source>> {
     Ok(sources)
 }
 
+/// The path by which a job reaches an open directory. No link can redirect it.
+fn path_for_job(dir: &File) -> PathBuf {
+    format!("/proc/{}/fd/{}", std::process::id(), dir.as_raw_fd()).into()
+}
+
 /// The services' images that are not built, and the base images that the cache does not provide.
 pub(crate) fn images_to_pull(spec: &Spec, package: &Path) -> io::Result<BTreeSet<String>> {
     let program = &spec.order.program;
@@ -171,9 +179,8 @@ impl Builder<'_> {
 
     async fn build_image(&mut self, source: &Source) -> io::Result<()> {
         let Source { recipe, plan, .. } = source;
-        // A job changes its root to this path, so it must not lead through a link.
-        Tree::without_links(&self.code, None)?.dir(&source.context).context(&source.context)?;
-        let mut inputs = Inputs { context: self.code.join(&source.context), roots: BTreeMap::new() };
+        let context = Tree::without_links(&self.code, None)?.dir(&source.context).context(&source.context)?;
+        let mut inputs = Inputs { context: path_for_job(&context), roots: BTreeMap::new() };
 
         let mut bases = BTreeMap::new();
         for reference in &plan.images {
@@ -217,9 +224,8 @@ impl Builder<'_> {
     /// A base image's configuration and layer. If this build has pulled the image, the cache gets it.
     async fn base(&mut self, reference: &str) -> io::Result<(Config, String)> {
         let spec = &self.instance.spec;
-        let dir = image_dir(reference);
-        if Tree::without_links(&self.code, None)?.dir(&dir).is_ok() {
-            let from = self.code.join(dir);
+        if let Ok(layout) = Tree::without_links(&self.code, None)?.dir(image_dir(reference)) {
+            let from = path_for_job(&layout);
             let text = configuration_text(&Tree::rooted(&from, None)?)?;
             let key = key_of(&[&text]);
             if !self.cache.claim(&key) {
@@ -296,9 +302,10 @@ impl Builder<'_> {
     async fn write_image(&mut self, image: &str, layers: &[String], config: &Config) -> io::Result<()> {
         let dir = image_dir(image);
         self.remove_from_result(&dir).await?;
-        Tree::without_links(&self.code, None)?.make_dirs(format!("{dir}/blobs/sha256"))?;
-        let layout = self.code.join(dir);
-        let blobs = layout.join("blobs/sha256");
+        let code = Tree::without_links(&self.code, None)?;
+        let write = |name: &str, content: &str| code.write(format!("{dir}/{name}"), content, 0o644);
+        let blobs_dir = code.make_dirs(format!("{dir}/blobs/sha256"))?;
+        let blobs = path_for_job(&blobs_dir);
 
         let root = self.on_disk(SOURCE);
         let layers = self.cache.layers(layers);
@@ -306,13 +313,13 @@ impl Builder<'_> {
         let archive = blobs.join("layer");
         let digest = self.gather(&root, &[String::new()], Some(archive.clone())).await?.digest;
         self.end_step().await?;
-        let layer = describe("layer.v1.tar", &digest, archive.metadata()?.len());
+        let layer = describe("layer.v1.tar", &digest, archive.symlink_metadata()?.len());
         fs::rename(archive, blobs.join(&digest))?;
 
         let write_blob = |kind: &str, content: Value| -> io::Result<Value> {
             let text = content.to_string();
             let digest = key_of(&[&text]);
-            fs::write(blobs.join(&digest), &text)?;
+            write(&format!("blobs/sha256/{digest}"), &text)?;
             Ok(describe(kind, &digest, text.len() as u64))
         };
         let rootfs = json!({ "type": "layers", "diff_ids": [layer["digest"]] });
@@ -325,12 +332,9 @@ impl Builder<'_> {
         )?;
 
         let reference = format!("{image}@{}", manifest["digest"].as_str().unwrap_or_default());
-        fs::write(
-            layout.join("index.json"),
-            json!({ "schemaVersion": 2, "manifests": [manifest] }).to_string(),
-        )?;
-        fs::write(layout.join("oci-layout"), r#"{"imageLayoutVersion": "1.0.0"}"#)?;
-        fs::write(layout.join(REFERENCE_FILE), format!("{reference}\n"))?;
+        write("index.json", &json!({ "schemaVersion": 2, "manifests": [manifest] }).to_string())?;
+        write("oci-layout", r#"{"imageLayoutVersion": "1.0.0"}"#)?;
+        write(REFERENCE_FILE, &format!("{reference}\n"))?;
         self.instance.log.note(&format!("built {reference}"));
         Ok(())
     }

@@ -85,7 +85,13 @@ impl Builder<'_> {
                 added.push(&bind.target);
             }
             let name = format!("bind-{number}");
-            binds.push(self.prepare_bind(bind, &name, &stage, inputs).await.context(&bind.target)?);
+            let prepared = self.prepare_bind(bind, &name, &stage, inputs).await.context(&bind.target)?;
+
+            // runc would follow a link of the outer mount, which may lead to the kernel's directories.
+            if binds.iter().any(|outer| Path::new(&prepared.to).starts_with(&outer.to)) {
+                return Err(io::Error::other(texts::cannot_be_mounted_in_step())).context(&bind.target);
+            }
+            binds.push(prepared);
         }
 
         let process = self.prepare_process(run, &stage)?;

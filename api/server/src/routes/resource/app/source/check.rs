@@ -101,7 +101,7 @@ fn name_at_mirror(image: &str, mirrors: &BTreeMap<String, String>) -> Option<Str
 }
 
 /// `running` has the references of the services' images, each with its digest. An image that the Compose file names by its digest
-/// cannot change.
+/// cannot change, and one that the city builds is in no registry.
 fn image_queries(template: &Template, running: Vec<String>) -> Vec<Query> {
     let variable = |name: &str| template.env.get(name).cloned().unwrap_or_default();
     let mut queries = Vec::new();

@@ -147,15 +147,6 @@ pub fn is_commit(text: &str) -> bool {
     matches!(text.len(), 40 | 64) && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// Splits a [path in a repository](GitSource::path) into the application's directory, and the Compose file if it names one.
-pub fn split_path(path: &str) -> (&str, Option<&str>) {
-    if !path.ends_with(".yaml") && !path.ends_with(".yml") {
-        return (path, None);
-    }
-    let (directory, file) = path.rsplit_once('/').unwrap_or(("", path));
-    (directory, Some(file))
-}
-
 impl HasSecrets for GitSource {
     fn secrets(&self) -> Vec<&[u8]> {
         vec![self.token.as_bytes(), self.deploy_key.as_bytes(), self.compose_options.as_bytes()]
@@ -284,12 +275,5 @@ mod tests {
         source.note_newest(None, "d", Some("a"));
         source.note_newest(Some("wiki:1"), "e", Some("f"));
         assert_eq!(source.waiting().count(), 2);
-    }
-
-    #[test]
-    fn a_path_names_a_directory_or_a_compose_file() {
-        assert_eq!(split_path("site"), ("site", None));
-        assert_eq!(split_path("compose.yaml"), ("", Some("compose.yaml")));
-        assert_eq!(split_path("deploy/town.yml"), ("deploy", Some("town.yml")));
     }
 }

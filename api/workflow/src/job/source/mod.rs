@@ -17,7 +17,7 @@ use std::{
 };
 
 use scp_formats::dockerfile::is_dockerfile;
-use scp_model::app::source::{GitAddress, GitSource, GitTransport, split_path};
+use scp_model::app::source::{GitAddress, GitSource, GitTransport};
 use serde::{Deserialize, Serialize};
 
 use super::{Context, Outcome};
@@ -95,7 +95,8 @@ impl SourceJob {
 /// Splits a path in a repository into the application's directory, and the Compose file or Dockerfile if it names one.
 pub fn directory_and_file(path: &str) -> (&str, Option<&str>) {
     let (directory, file) = path.rsplit_once('/').unwrap_or(("", path));
-    if is_dockerfile(file) { (directory, Some(file)) } else { split_path(path) }
+    let is_file = is_dockerfile(file) || file.ends_with(".yaml") || file.ends_with(".yml");
+    if is_file { (directory, Some(file)) } else { (path, None) }
 }
 
 fn local_failure(error: io::Error) -> Error {
@@ -152,4 +153,17 @@ fn output_of(command: &mut Command, secret: &str) -> Result<Vec<u8>> {
     let mut lines: Vec<String> = lines.map(|line| line.chars().take(MESSAGE_CHARS_MAX).collect()).collect();
     let why = lines.split_off(lines.len().saturating_sub(MESSAGES_MAX));
     Err(Error { why, ..Error::failed(texts::program_ended_with_error(&program)) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::directory_and_file;
+
+    #[test]
+    fn a_path_names_a_directory_a_compose_file_or_a_dockerfile() {
+        assert_eq!(directory_and_file("site"), ("site", None));
+        assert_eq!(directory_and_file("compose.yaml"), ("", Some("compose.yaml")));
+        assert_eq!(directory_and_file("deploy/town.yml"), ("deploy", Some("town.yml")));
+        assert_eq!(directory_and_file("deploy/Dockerfile"), ("deploy", Some("Dockerfile")));
+    }
 }

@@ -17,7 +17,7 @@ use super::{
     build::Build,
     database::{Databases, Folder, Lookups},
     mounts::PACKAGE,
-    scalars::{split_tag, without_needless_tag},
+    scalars::without_needless_tag,
     sources::{self, DOCKERFILE_KEY},
 };
 use crate::{

@@ -212,7 +212,7 @@ impl Plan {
     /// only for larger instances.
     pub fn demand(&self, name: &str, before: Option<&v1::App>) -> v1::CapacityQuery {
         if let Some(before) = before {
-            let present = composed::total_memory_mib(&before.program, before.memory_mib, None);
+            let present = total_memory_mib(&before.program, before.memory_mib, None);
             let wanted = self.memory_mib(Some(before));
             let grows = wanted > present;
             let instance_memory_mib = if grows { wanted } else { 0 };
@@ -263,7 +263,7 @@ impl Plan {
             // Leave out the default route, which is the last in the list.
             app.routes[..app.routes.len().saturating_sub(app.default_route.into())].to_vec()
         };
-        let dropped = before.into_iter().flat_map(composed::variables_of_file).map(|name| (name, None));
+        let dropped = before.into_iter().flat_map(variables_of_file).map(|name| (name, None));
 
         let packages = settings.packages.unwrap_or_default();
         let involves_packages =

@@ -22,8 +22,8 @@
 pub mod admin_only;
 pub mod baseline;
 pub mod cron;
-pub mod kernel;
 pub mod dockerfile;
+pub mod kernel;
 pub mod logins;
 pub mod order;
 pub mod persistence;

@@ -58,7 +58,7 @@ pub struct ProjectImport {
     /// The database logins that Compose files state, as in the export's `secrets.json`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = Object)]
-    pub app_logins: crate::project::description::AppLogins,
+    pub app_logins: description::AppLogins,
     /// Identifies the export in the label `scp-import`.
     pub mark: String,
     /// The ids of the images that hold disks, by their paths in the export.

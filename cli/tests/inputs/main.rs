@@ -286,12 +286,12 @@ fn a_restore_point_has_the_files_and_rows_of_one_instant_and_one_release() {
     }
 }
 
-/// Runs only with the slow tests.
 #[test]
 fn an_application_outlives_its_name_its_domain_and_its_project() {
     play(&Options { count: 1, libvirt: true }, &["second-year"]);
 }
 
+/// Runs only with the slow tests.
 #[test]
 fn an_application_returns_to_a_backup_in_place_and_to_its_newer_state() {
     if is_slow() {

@@ -346,6 +346,7 @@ mod tests {
     #[test]
     fn the_entry_of_a_recovery_code_stays_while_a_backup_needs_it() {
         let entries = [("a", 10), ("b", 20), ("a", 30)].map(|(label, at)| Snapshot {
+            image_name: None,
             id: Digest::default(),
             time: Timestamp(at),
             tags: vec![format!("label:{label}")],

@@ -15,7 +15,9 @@ export const isCompose = ({ source, settings, advice }: Staged) =>
     ? Object.values(settings.program.services ?? {}).some((it) => it.image)
     : !!source.composeFile ||
       (advice.runtime === "oci" &&
-        advice.findings.some((it) => it.severity === "blocker" && /\.ya?ml$|(docker|container)file/i.test(it.file ?? "")));
+        advice.findings.some(
+          (it) => it.severity === "blocker" && /\.ya?ml$|(docker|container)file/i.test(it.file ?? ""),
+        ));
 
 export function composeFields(staged: Staged) {
   const of = (field: Field): Field | false => isCompose(staged) && { ...field, optional: true };

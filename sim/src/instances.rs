@@ -115,7 +115,7 @@ impl Instances {
         let things = self.things();
         let here = things.sandboxes.iter().filter(|((node, _), _)| *node == me);
         let support = || AppSupport {
-            runtimes: [(Runtime::Static, "1".into())].into(),
+            runtimes: [(Runtime::Static, "1".into()), (Runtime::Oci, "1".into())].into(),
             serves_shares: true,
             serves_iscsi: true,
             ..AppSupport::default()

@@ -16,7 +16,7 @@ use scp_model::{
 
 use crate::{
     city::{ControlPlane, KEY, SHOP},
-    failed_updates::BROKEN,
+    failed_updates::{BROKEN, push},
     persistent::{make_persistent, with_share},
     town,
 };
@@ -45,6 +45,7 @@ fn forge() -> ControlPlane {
         app.site.service_routes.insert(ServiceRoute { route, target: target("web", 8081) });
         app.site.ports.insert(tcp(2222, target("git", 22)));
     });
+    assert_eq!(city.status().live, Some(1), "{:#?}", city.status());
     city
 }
 
@@ -75,7 +76,7 @@ fn a_service_route_has_its_own_pool_and_is_not_the_applications_url() {
 #[test]
 fn no_client_of_a_published_port_reaches_a_release_that_is_not_live() {
     let mut city = forge();
-    city.push(BROKEN);
+    push(&mut city, BROKEN);
 
     let mut has_waited = false;
     for _ in 0..60 {
@@ -96,7 +97,7 @@ fn no_client_of_a_published_port_reaches_a_release_that_is_not_live() {
 #[test]
 fn an_unconfirmed_release_and_a_quiet_application_publish_nothing() {
     let mut city = forge();
-    city.push(&[]);
+    push(&mut city, &[]);
     city.change(|app| app.admin_only = Some(Box::new(AdminOnly::new(app.template.package))));
     city.settle();
     assert!(configuration(&city).ports.is_empty());

@@ -38,7 +38,7 @@ fn a_service_is_built_from_the_files_that_it_copies() {
             "localhost/dockerfile:a & !library/own & !dockerfile:c",
         ),
         (
-            "put p/d/F 'FROM $B'; put p/compose.yaml 'services: {a: {build: {context: d, dockerfile: F, args: [B=x]}}}'",
+            "put p/d/F 'ARG B\nFROM $B'; put p/compose.yaml 'services: {a: {build: {context: d, dockerfile: F, args: [B=x]}}}'",
             "builds the image from d/F",
         ),
         ("docker ''; put p/compose.yaml 'services: {a: {build: {target: x}}}'", "error & no stage x"),

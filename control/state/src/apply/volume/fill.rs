@@ -83,7 +83,9 @@ impl Change<'_> {
     ) -> Verdict {
         let key = ResourceKey { kind: Kind::Volume, id };
         let volume = self.state.known_resource(key)?;
-        if operation.work.project().is_some_and(|project| Some(project) != volume.project) {
+        // A move creates its volumes in another project than its own.
+        let is_foreign = operation.work.project().is_some_and(|project| Some(project) != volume.project);
+        if is_foreign && !operation.created.contains(&Subject::Resource(key)) {
             return Err(Rejection::NotFound { subject: Subject::Resource(key) });
         }
         if self.state.fill_of(id).is_some_and(|fill| fill.operation != operation.id) {

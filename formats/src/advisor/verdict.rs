@@ -171,7 +171,20 @@ impl Analysis {
         };
 
         let is_outdated = self.runtime.as_deref() == Some("php7.4") || self.findings.iter().any(is_old);
+        let advises = |advice: Text| {
+            self.findings.iter().any(|finding| finding.advice.as_str().contains(advice.as_str()))
+        };
+        let has_no_route =
+            advises(texts::name_service_http_port_with()) || advises(texts::publish_add_web(&""));
+        let lacks_variables = advises(texts::set_in_env_or_with()) || advises(texts::set_in_env_or_write());
+        let lacks_files = advises(texts::if_vendor_supplies_put_beside())
+            || advises(texts::dockerfile_source_add_or_unignore());
+
         let risks = [
+            (self.findings.iter().any(refuses_push), "a push refuses it"),
+            (has_no_route, "no port gets requests"),
+            (lacks_variables, "variables that are not set"),
+            (lacks_files, "missing files"),
             (is_outdated, "a language version without security updates"),
             (has(Subject::Password, Severity::Warning), "default passwords or keys"),
             (has(Subject::PersonalData, Severity::Note), "personal data"),
@@ -193,6 +206,13 @@ impl Analysis {
         let has_database = self.path == MigrationPath::Iaas && self.database.is_some();
         VM_DISK_MIB + if has_database { self.database_storage_mib } else { 0 }
     }
+}
+
+/// Whether a push fails for this finding. Other blockers lead to a VM.
+fn refuses_push(finding: &Observation) -> bool {
+    (finding.severity == Severity::Blocker && finding.requires == MigrationPath::Paas)
+        || finding.message == texts::push_would_refuse_package_as()
+        || finding.message == texts::symbolic_link_leads_to_nothing()
 }
 
 fn risk(analysis: &Analysis) -> Level {

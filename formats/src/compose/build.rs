@@ -144,7 +144,10 @@ impl Project {
 
     /// The value of `--web` that a Dockerfile without a Compose file implies.
     pub(super) fn web_of_dockerfile(&mut self, builds: &[Build]) -> String {
-        let exposed = builds.first().map_or(&[][..], |build| build.ports.as_slice());
+        // The ports of a refused Dockerfile are not known.
+        let Some(build) = builds.first() else { return "none".to_owned() };
+
+        let exposed = build.ports.as_slice();
         if exposed.is_empty()
             && let Some(service) = self.services.get_mut(WEB)
         {
@@ -155,7 +158,12 @@ impl Project {
 
         let usual = [80, PORT].into_iter().find(|port| exposed.contains(port));
         let lowest = exposed.iter().copied().filter(|port| *port != 0 && !NOT_HTTP.contains(port)).min();
-        usual.or(lowest).map_or_else(|| "none".to_owned(), |port| format!("{WEB}:{port}"))
+        let Some(port) = usual.or(lowest) else {
+            let remedy = texts::name_service_http_port_with();
+            self.report.warn(&self.place, texts::no_http_port_published_so(), remedy);
+            return "none".to_owned();
+        };
+        format!("{WEB}:{port}")
     }
 }
 
@@ -285,6 +293,20 @@ impl Build {
         let may_be_used =
             |inside: &str| !self.ignored.excludes(inside) || self.ignored.has_exception_in(inside);
         path::is_within(&self.context, name) || self.source(name).is_some_and(may_be_used)
+    }
+
+    /// Warns of the paths that the Dockerfile reads and `project` lacks.
+    pub(super) fn check_sources(&self, project: &Package, report: &mut Report) {
+        let tree = project.tree();
+        let place = Place { file: self.recipe.file.as_str().into(), line: 1, key: "".into() };
+        for read in self.paths.iter().filter(|read| !read.is_empty()) {
+            let name = path::join(&self.context, read);
+            let is_behind_link = tree.resolve(&name).as_ref() != Ok(&name);
+            if !tree.entries.contains_key(&name) && !is_behind_link {
+                let remedy = texts::dockerfile_source_add_or_unignore();
+                report.warn(&place, texts::dockerfile_source_missing(&name), remedy);
+            }
+        }
     }
 
     /// The entries that a package needs for this image. `project` has the files that [`Self::needs`] accepts.

@@ -16,7 +16,7 @@ use super::{
     FILES, Project,
     build::Build,
     database::{Databases, Folder, Lookups},
-    mounts::PACKAGE,
+    mounts::{EMPTY_FILE, PACKAGE},
     scalars::without_needless_tag,
     sources::{self, DOCKERFILE_KEY},
 };
@@ -170,7 +170,15 @@ impl Prepared {
         for file in &self.local_files {
             self.package.omit_local(file);
         }
+
+        for build in &builds {
+            build.check_sources(&self.package, &mut project.report);
+        }
         sources::pack(&mut self.package, &builds, &is_mounted)?;
+        if mounted.contains(EMPTY_FILE) {
+            let empty = self.package.generated_file(&[])?;
+            self.package.extend(vec![(EMPTY_FILE.to_owned(), empty)])?;
+        }
 
         project.check_mounted(&self.package);
         self.sources.append(&mut project.sources);

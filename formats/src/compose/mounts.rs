@@ -11,6 +11,8 @@ pub(super) const VOLUME: &str = "volume";
 pub(super) const PACKAGE: &str = "package";
 pub(super) const TMPFS: &str = "tmpfs";
 const BIND: &str = "bind";
+/// The file of the package that replaces a read-only `/dev/null`.
+pub(super) const EMPTY_FILE: &str = "empty-file.scp";
 /// The keys that mount single files, with their default directories.
 const FILE_KINDS: [(&str, &str); 2] = [("secrets", "/run/secrets"), ("configs", "")];
 
@@ -243,6 +245,9 @@ impl Reader<'_> {
             (BIND, Some(source)) => return Some(AppServiceMount { kind: PACKAGE.into(), source, ..mount }),
             (BIND, None) if source.ends_with(".sock") => {
                 report.refuse(place, texts::socket_server(&source), texts::remove_mount_or_service_city())
+            }
+            (BIND, None) if source == "/dev/null" && mount.read_only => {
+                return Some(AppServiceMount { kind: PACKAGE.into(), source: EMPTY_FILE.into(), ..mount });
             }
             (BIND, None) => report.refuse(
                 place,

@@ -198,7 +198,11 @@ pub(super) fn separate(services: &mut BTreeMap<String, Service>, managed: &BTree
 fn check_capabilities(node: Option<Node>, report: &mut Report) {
     for item in items(node) {
         let name = item.text().unwrap_or_default().to_uppercase();
-        if !CAPABILITIES.contains(&name.trim_start_matches("CAP_")) {
+        let capability = name.trim_start_matches("CAP_");
+        // Without this capability, a program runs at the normal priority.
+        if capability == "SYS_NICE" {
+            report.warn(&item.place, texts::ignored_because(&texts::no_sandbox_has_capability(&name)), "");
+        } else if !CAPABILITIES.contains(&capability) {
             report.refuse(
                 &item.place,
                 texts::no_sandbox_has_capability(&name),

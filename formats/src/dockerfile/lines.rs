@@ -42,6 +42,11 @@ impl Line {
         self.text.split_whitespace().next().is_some_and(|first| first.eq_ignore_ascii_case(keyword))
     }
 
+    /// Whether the line is `ENTRYPOINT []`, which Docker accepts and the parser does not.
+    pub(super) fn clears_entrypoint(&self) -> bool {
+        self.is("ENTRYPOINT") && self.text.split_whitespace().skip(1).collect::<String>() == "[]"
+    }
+
     /// Parses the line, and lends the result to `read`.
     pub(super) fn parsed<T>(
         &self,

@@ -88,6 +88,11 @@ impl State {
 
     /// Applies an instruction, and returns what it does to the files.
     pub fn apply(&mut self, line: &Line, scope: &Scope) -> Result<Option<Action>, Text> {
+        if line.clears_entrypoint() {
+            self.set_entrypoint(Vec::new());
+            return Ok(None);
+        }
+
         line.parsed(|instruction| match instruction {
             Instruction::Run(run) => self.run(run, line, scope).map(Some),
             Instruction::Copy(copy) => {
@@ -148,10 +153,8 @@ impl State {
                 self.has_own_cmd = true;
             }
             Instruction::Entrypoint(entrypoint) => {
-                self.config.entrypoint = Some(self.arguments(&entrypoint.arguments)?);
-                if !self.has_own_cmd {
-                    self.config.cmd = None;
-                }
+                let arguments = self.arguments(&entrypoint.arguments)?;
+                self.set_entrypoint(arguments);
             }
             Instruction::User(user) => self.config.user = Some(self.variables.expand(&user.arguments.value)?),
             Instruction::Stopsignal(signal) => {
@@ -164,6 +167,13 @@ impl State {
             _ => return Err(texts::dockerfile_unknown_form()),
         }
         Ok(())
+    }
+
+    fn set_entrypoint(&mut self, arguments: Vec<String>) {
+        self.config.entrypoint = Some(arguments);
+        if !self.has_own_cmd {
+            self.config.cmd = None;
+        }
     }
 
     fn expand_all(&mut self, words: &[UnescapedString<'_>]) -> Result<Vec<String>, Text> {

@@ -56,6 +56,8 @@ fn instructions_mean_what_they_mean_in_docker() {
             "path:/a/b & owner:u & destination:/a/b/ & [x,z]",
         ),
         ("FROM a\nCOPY --chown=7 --chmod=750 --link [\"a b\", \"/c\"]", "owner:7:7 & mode:488 & paths:[a b]"),
+        ("FROM a AS b\nENTRYPOINT x\nCMD y\nFROM b\nentrypoint [ ]", "Entrypoint:[] & Cmd:null"),
+        ("FROM a\nCMD [\"y\"]\nENTRYPOINT []", "Entrypoint:[] & Cmd:[y]"),
         ("FROM a\nEXPOSE 80 53/UDP\nVOLUME [\"/v\"]", "80/tcp:{} & 53/udp:{} & /v:{}"),
         ("FROM a\nHEALTHCHECK --interval=1m30s CMD x", "Interval:90000000000 & [CMD-SHELL,x]"),
         ("FROM a\nRUN <<EOF\n# kept\nx\nEOF\nCMD y", r"-c,# kept\nx\n] & Cmd:[/bin/sh,-c,y]"),

@@ -5,6 +5,8 @@ scp_model::catalogue! {
     not_built_because_of_settings(file, settings) = "{file} is not used, because these settings do not apply to its image: {settings}";
     build_with_pull_policy() = "To build the image instead, push its sources, and add `pull_policy: build`";
     dockerfile_missing(file) = "the Dockerfile {file} is not among the pushed files";
+    dockerfile_source_missing(name) = "the build reads ./{name}, which is not among the pushed files";
+    dockerfile_source_add_or_unignore() = "Add it to the folder, and check that no ignore file excludes it";
     push_folder_with_sources() = "Push the whole folder or an archive of it, or name a finished image under `image`";
     change_line_or_build_elsewhere() = "Change the line, or build the image on another computer and push that";
     dockerfile_exposes_no_port(port) = "the file has no EXPOSE, so requests go to the port that the image names, or else to {port}";

@@ -15,3 +15,4 @@ mod properties;
 mod pushes;
 mod support;
 mod uploads;
+mod vendors;

@@ -95,11 +95,14 @@ async fn objects_that_the_caller_may_not_read_are_only_counted() {
     let change = json!({ "domain": "apps.example.net" });
 
     let shown = dry_run(&city, "admin", "PATCH /v1/app-settings", change.clone()).await;
-    assert_has(&shown, "interrupts: Application shop is no longer reachable at shop.");
+    assert_has(
+        &shown,
+        "alters: The URL https://shop.apps.internal redirects to https://shop.apps.example.net",
+    );
     assert_has(&shown, "changes: The addresses of applications change to *.apps.example.net");
     assert_has(&shown, "changes: The domain needs a new wildcard certificate for *.apps.example.net.");
     let counted = dry_run(&city, "operator", "PATCH /v1/app-settings", change).await;
-    assert_has(&counted, "interrupts: Interrupted objects that you may not see: 1.");
+    assert_has(&counted, "alters: Affected objects that you may not see: 1.");
     assert!(!counted.concat().contains("shop"), "{counted:#?}");
 }
 

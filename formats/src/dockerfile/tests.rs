@@ -1,3 +1,5 @@
+//! What instructions mean, and that no text makes the reader panic.
+
 use proptest::prelude::*;
 
 use super::*;

@@ -14,12 +14,12 @@ stock_project() {
     echo "CREATE TABLE seeded AS SELECT 'from the script' AS text; ALTER TABLE seeded OWNER TO clerk;" >stock/init/1.sql
     cat >stock/setup.sh <<'SCRIPT'
 set -e
-sql() { psql -h db -U clerk -qAt -v ON_ERROR_STOP=1 -d "$1" -c "$2"; }
-sql postgres 'CREATE DATABASE tickets' 2>&1 | grep 'already exists'
-sql postgres 'CREATE DATABASE cache OWNER clerk' || true
-sql cache 'CREATE EXTENSION bloom; CREATE TABLE IF NOT EXISTS entry AS SELECT 42 AS answer'
-sql tickets 'TABLE seeded' >/data/index.html
-sql cache "SELECT current_database(), answer, current_setting('is_superuser') FROM entry" >/data/cache
+in_database() { psql -h db -U clerk -qAt -v ON_ERROR_STOP=1 -d "$1" -c "$2"; }
+in_database postgres 'CREATE DATABASE tickets' 2>&1 | grep 'already exists'
+in_database postgres 'CREATE DATABASE cache OWNER clerk' || true
+in_database cache 'CREATE EXTENSION bloom; CREATE TABLE IF NOT EXISTS entry AS SELECT 42 AS answer'
+in_database tickets 'TABLE seeded' >/data/index.html
+in_database cache "SELECT current_database(), answer, current_setting('is_superuser') FROM entry" >/data/cache
 SCRIPT
     cat >stock/compose.yaml <<'YAML'
 services:

@@ -75,6 +75,6 @@ desk_logins() {
 deploy_desk() {
     local curl=(curl -sS --fail-with-body --unix-socket /run/scp/scpd.sock) url=http://localhost/v1/packages
     tar -czf desk.tgz desk &&
-        "${curl[@]}" -H 'Content-Type: application/octet-stream' --data-binary @desk.tgz "$url?file_name=desk.tgz" >staged.json &&
+        "${curl[@]}" -H 'Content-Type: application/octet-stream' --data-binary @desk.tgz "$url?file_name=desk.tgz&project=default" >staged.json &&
         "${curl[@]}" --json '{"name": "desk"}' "$url/$(jq -r .id staged.json)/deploy"
 }

@@ -21,7 +21,7 @@ pub struct Lookup<'a> {
     /// The resource that the request changes; `None` if it creates one.
     pub changed: Option<ResourceId>,
     pub is_dry_run: bool,
-    /// Who asks, for a setting that later acts on their behalf.
+    /// The caller, on whose behalf a setting such as following a branch later acts.
     pub actor: Option<Actor>,
 }
 

@@ -28,7 +28,7 @@ pub struct Site {
     /// The access rule for all of the site's host names.
     #[serde(default, with = "Since::<4>")]
     pub access: AccessRule,
-    /// Those of `routes` that lead to another port of a Compose application.
+    /// The entries of `routes` that lead to another port of a Compose application.
     #[serde(default, with = "Since::<5>")]
     pub service_routes: BTreeSet<ServiceRoute>,
     /// The TCP and UDP ports of a Compose application.

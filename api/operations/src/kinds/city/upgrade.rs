@@ -25,7 +25,7 @@ use scp_client::{
     v1::{self, CityUpgrade, Problem},
 };
 use scp_model::{
-    Name, NodeId, Subject, Text,
+    Level, Name, NodeId, Subject, Text,
     operation::{OperationKind, OperationUpdate, STAGE, Workflow},
 };
 use scp_workflow::{
@@ -169,13 +169,23 @@ struct Fault {
     why: String,
 }
 
+/// Whether a problem can have been listed when the upgrade began. Below level 5 a server of release 0.4 may have made that list,
+/// and it checks neither load balancers nor partial failures. An old one would then count as new, and roll the last server back.
+fn is_comparable(kind: v1::ServiceKind, state: v1::ServiceState, level: Level) -> bool {
+    let is_new_state = matches!(state, v1::ServiceState::Degraded | v1::ServiceState::Maintenance);
+    level >= Level::FIFTH || (kind != v1::ServiceKind::LoadBalancer && !is_new_state)
+}
+
 /// Lists the current faults: every service that does not work, and `node` itself if it is down or cannot run VMs.
 async fn faults(client: &Client, node: &str) -> scp_client::client::Result<Vec<Fault>> {
-    let services = client.status().await?.services.unwrap_or_default();
+    let status = client.status().await?;
+    let level = Level(status.level);
+    let mut problems = status.services.unwrap_or_default().problems;
+    problems.retain(|problem| is_comparable(problem.kind, problem.state, level));
     let node = client.get_node(node).await?;
 
     let mut faults = Vec::new();
-    for problem in services.problems {
+    for problem in problems {
         let noun = scp_api_core::probes::noun(problem.kind);
         let why = format!("{} {} does not work: {}", noun, problem.name, problem.reason);
         faults.push(Fault { id: problem.id, why });
@@ -456,6 +466,30 @@ impl<'a> Server<'a> {
                 return;
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use scp_client::v1::{
+        ServiceKind::{Application, LoadBalancer},
+        ServiceState::{Degraded, Down, Maintenance, Unchecked},
+    };
+
+    use super::{Level, is_comparable};
+
+    #[test]
+    fn what_release_0_4_cannot_have_listed_does_not_stop_its_upgrade() {
+        for (kind, state, expected) in [
+            (Application, Down, true),
+            (Application, Unchecked, true),
+            (Application, Degraded, false),
+            (Application, Maintenance, false),
+            (LoadBalancer, Down, false),
+        ] {
+            assert_eq!(is_comparable(kind, state, Level::FOURTH), expected, "{kind:?} {state:?}");
+            assert!(is_comparable(kind, state, Level::FIFTH));
         }
     }
 }

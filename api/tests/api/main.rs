@@ -29,6 +29,7 @@ mod concealment;
 mod consequences;
 mod consequences_of_settings;
 mod consequences_of_shortages;
+mod database_settings;
 mod database_users;
 mod disks;
 mod dry_run;

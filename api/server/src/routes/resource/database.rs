@@ -259,7 +259,7 @@ impl Served for Database {
         changed.durability = body.durability.map_or(self.durability, durability);
 
         users::change(lookup, &mut changed, body, invalid)?;
-        settings::change(&mut changed, body, invalid);
+        settings::change(lookup.state.level, &mut changed, body, invalid);
 
         changed.full_after = body.backup_after.map_or(self.full_after, |after| after.0);
         changed.kept_moments.extend(body.keep_moment.map(|at| at.0));

@@ -6,12 +6,13 @@ use scp_api_core::{
     invalid::Invalid,
 };
 use scp_model::{
-    Kind, Text,
+    Kind, Level, Text,
     database::{
-        Database, Engine, locale,
+        Database, Engine, events, locale,
         settings::{self, Setting, Values},
     },
     settings::region::RegionSettings,
+    texts as terms,
 };
 use scp_state::State;
 
@@ -28,7 +29,12 @@ pub(crate) async fn list_database_settings(
     call.ok(&settings.unwrap_or_default())
 }
 
-pub(super) fn change(database: &mut Database, body: &v1::DatabaseChange, invalid: &mut Invalid) {
+pub(super) fn change(
+    level: Level,
+    database: &mut Database,
+    body: &v1::DatabaseChange,
+    invalid: &mut Invalid,
+) {
     let resources = &mut database.resources;
     resources.memory_mib = body.memory_mib.unwrap_or(resources.memory_mib);
     resources.vcpus = body.vcpus.unwrap_or(resources.vcpus);
@@ -40,6 +46,10 @@ pub(super) fn change(database: &mut Database, body: &v1::DatabaseChange, invalid
 
         let Some(text) = value else { continue };
         if let Some(parsed) = invalid.take(&field, parse(setting, text, database.resources.memory_mib)) {
+            // A primary on a server of release 0.4 ignores this setting, and would keep running the events.
+            let stops_events = setting.name == events::SETTING && parsed == events::OFF;
+            let is_obeyed = level >= Level::FIFTH || !stops_events;
+            invalid.check(is_obeyed, &field, terms::not_all_servers_upgraded_yet());
             database.settings.insert(setting.name.into(), parsed);
         }
     }

@@ -1,6 +1,7 @@
 //! Commands for projects' data rules and countries' legal bases.
 
 use scp_client::v1;
+use scp_model::Level;
 
 use crate::{
     app::App,
@@ -42,11 +43,22 @@ impl Rules {
 
 pub async fn policy(app: &App, project: &str, rules: &Rules) -> Result<()> {
     let client = app.client().await?;
-    let now = match rules.request() {
-        Some(set) => client.set_data_rules(project, &set).await?,
-        None => client.get_data_rules(project).await?,
+    let Some(mut set) = rules.request() else {
+        return print_rules(app, &client.get_data_rules(project).await?);
     };
-    print_rules(app, &now)
+
+    // Release 0.4 refuses a request that omits what stays.
+    let is_partial = set.classes.is_none() || set.policy.is_none();
+    if is_partial && client.status().await?.level < Level::FIFTH.0 {
+        complete(&mut set, client.get_data_rules(project).await?.rules);
+    }
+    print_rules(app, &client.set_data_rules(project, &set).await?)
+}
+
+fn complete(set: &mut v1::DataRulesSet, present: v1::DataRules) {
+    let clauses = present.policy.into_iter().map(|clause| clause.rule);
+    set.classes.get_or_insert(present.classes);
+    set.policy.get_or_insert_with(|| clauses.collect());
 }
 
 /// How sensitive one thing is.
@@ -137,4 +149,26 @@ pub async fn law(app: &App, args: &Law) -> Result<()> {
             }),
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_request_for_release_0_4_repeats_what_stays() {
+        let clause = v1::Clause { rule: "personal:home".into(), text: String::new() };
+        let present = v1::DataRules { classes: vec!["personal".into()], policy: vec![clause] };
+
+        for (given, classes, policy) in [
+            (json!({ "classes": ["public"] }), json!(["public"]), json!(["personal:home"])),
+            (json!({ "policy": [] }), json!(["personal"]), json!([])),
+        ] {
+            let mut set: v1::DataRulesSet = serde_json::from_value(given).unwrap();
+            complete(&mut set, present.clone());
+            assert_eq!(json!(set), json!({ "classes": classes, "policy": policy, "move_data": false }));
+        }
+    }
 }

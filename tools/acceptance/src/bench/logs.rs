@@ -29,12 +29,14 @@ const HOUR_S_MAX: f64 = 0.5;
 const GROWTH_MIB_MAX: f64 = 64.0;
 /// It is shorter than the retention of addresses, so nothing is rewritten during the measurement.
 const PERIOD_US: u64 = 6 * 24 * 3_600_000_000;
-/// The approximate length of a line, from which the time between lines follows.
-const LINE_BYTES: u64 = 150;
+/// The mean length of a line, from which the time between lines follows.
+const LINE_BYTES: u64 = 142;
 const NEEDLE: &str = "page=refund";
 const NEEDLE_EVERY: u64 = 100_000;
 /// How many lines are written before `scpd` must have taken them.
 const BATCH_LINES: u64 = 40_000;
+/// `scpd` packs a segment within 25 seconds of its end.
+const PACKED_AFTER: Duration = Duration::from_secs(30);
 const TURNS: usize = 5;
 const PATIENCE: Duration = Duration::from_secs(900);
 
@@ -54,6 +56,7 @@ pub fn measure() -> Result<Vec<Value>> {
     fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
     let before_mib = memory_mib(pid, "VmRSS:")?;
     let needles = fill(&city, &app, megabytes * 1_000_000)?;
+    wait_until_packed(&city, &app)?;
 
     let search = ["scpctl", "app", "logs", "site", "--grep", NEEDLE, "--lines", "5000"];
     let ours_s = median_s(&city, &search, Some(needles))?;
@@ -137,7 +140,18 @@ fn wait_until_taken(spool: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The median time of a command, which must print `lines` lines. The turns before it let `scpd` finish its packing.
+/// Packing would otherwise take a processor from only some of the measured commands.
+fn wait_until_packed(city: &City, app: &str) -> Result<()> {
+    let dir = city.server("n1")?.path(&format!("/var/lib/scp/logs/{app}"))?;
+    let started = now();
+    while fs::metadata(&dir)?.modified()?.elapsed().unwrap_or_default() < PACKED_AFTER {
+        ensure!(started.elapsed() < PATIENCE, "scpd does not finish packing the log");
+        pause(Duration::from_secs(1));
+    }
+    Ok(())
+}
+
+/// The median time of a command, which must print `lines` lines. The turns before it fill the caches.
 fn median_s(city: &City, words: &[&str], lines: Option<usize>) -> Result<f64> {
     let mut times = Vec::new();
     for _ in 0..2 * TURNS {

@@ -11,6 +11,9 @@ use crate::texts;
 
 /// The source of the router's lines.
 pub const ROUTER: &str = "router";
+/// The source of the lines that hold one sample's [`Tallies`](scp_model::tally::Tallies) as JSON. **That is a stored format.**
+/// Only a search for this source finds them.
+pub const TALLIES: &str = "#tallies";
 /// Maximum size of the lines in a reply, well below a mesh frame.
 const REPLY_BYTES_MAX: usize = 2 << 20;
 /// Maximum length of a text to search for. It bounds the compiled pattern.
@@ -110,6 +113,7 @@ impl Matcher {
         time_us > search.since_us
             && search.until_us.is_none_or(|until_us| time_us < until_us)
             && search.source.as_ref().is_none_or(|start| source.starts_with(start))
+            && (source != TALLIES || search.source.as_deref() == Some(TALLIES))
             && search.release.is_none_or(|wanted| wanted == release)
             && search.epoch.is_none_or(|wanted| wanted == epoch)
             && (self.status.is_none() || source == ROUTER)

@@ -35,6 +35,7 @@ mod routers;
 pub mod routes;
 pub mod ssh_keys;
 pub mod staff;
+mod tallies;
 pub mod texts;
 mod unread;
 pub mod view;

@@ -278,7 +278,7 @@ impl Service for Sampler {
         for (object, (_, reading)) in &samples {
             counted.extend(tallies::of_connections(&state, *object, reading));
         }
-        self.history.ledgers.record(&state, counted, self.step * STEP_MS / 1000);
+        let counted = self.history.ledgers.record(&state, counted, self.step * STEP_MS / 1000);
         samples.insert(Object::Node(me), (started, own.await?));
         for (object, space) in self.measure_space(&state).await {
             let (_, reading) = samples.entry(object).or_insert((started, Reading::new()));
@@ -302,8 +302,12 @@ impl Service for Sampler {
         let is_pruning = self.rounds.is_multiple_of(PRUNE_EVERY_ROUNDS);
         let at_s = self.step.saturating_sub(1) * STEP_MS / 1000;
         let now_s = self.step * STEP_MS / 1000;
+        let logs = self.engines.logs.clone();
         self.rounds += 1;
         let written = spawn_blocking(move || {
+            if let Some(logs) = logs {
+                tallies::add_to_logs(&logs, &state, me, &counted, Timestamp(now_s * 1000));
+            }
             if is_pruning {
                 history.store.prune(store::OBJECTS_MAX);
             }

@@ -1,4 +1,5 @@
-//! Collects this node's [tallies](scp_model::tally) with each sample, and keeps them until `scpd` ends.
+//! Collects this node's [tallies](scp_model::tally) with each sample, and keeps them in memory. Those of pages and queries
+//! also go to the logs, which outlast `scpd`.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -8,7 +9,7 @@ use scp_backend::history::{Object, Reading, TallyReport, measures};
 use scp_database::Databases;
 use scp_host::lock;
 use scp_model::{
-    NodeId, ResourceId, Unit,
+    NodeId, ResourceId, Timestamp, Unit,
     database::Engine,
     site::routing::pool_name,
     tally::{Ledger, RETENTION_S, Tallies, Tally, Topic},
@@ -20,7 +21,10 @@ use super::{
     apps::{memory_percent, sandboxes_on},
     sources::ANSWERS_WITHIN,
 };
-use crate::workloads::{apps::Applications, chunks::Engines};
+use crate::{
+    logs::Logs,
+    workloads::{apps::Applications, chunks::Engines},
+};
 
 /// From here on a sandbox has hardly any page cache left.
 const MEMORY_FULL_PERCENT: u64 = 95;
@@ -39,16 +43,17 @@ struct Recorded {
 }
 
 impl Ledgers {
-    pub(super) fn record(&self, state: &State, collected: Collected, now_s: u64) {
+    /// Returns what it has recorded.
+    pub(super) fn record(&self, state: &State, collected: Collected, now_s: u64) -> Collected {
         let recorded = &mut *lock(&self.0);
         recorded.now_s = now_s;
         if recorded.since_s.is_none() {
             // The first round has what happened while `scpd` was away, at unknown times.
             recorded.since_s = Some(now_s);
-            return;
+            return Collected::new();
         }
 
-        for (object, tallies) in collected {
+        for (object, tallies) in collected.iter().cloned() {
             for (topic, tally) in tallies {
                 recorded.by_object.entry(object).or_default().add(topic, tally, now_s);
             }
@@ -58,6 +63,7 @@ impl Ledgers {
             matches!(object, Object::App(id) if state.app(*id).is_some())
                 || matches!(object, Object::Database(id) if state.database_with_status(*id).is_some())
         });
+        collected
     }
 
     pub(super) fn report(&self, object: Object, since_s: u64) -> TallyReport {
@@ -65,6 +71,16 @@ impl Ledgers {
         let oldest_s = recorded.since_s.unwrap_or_default().max(recorded.now_s.saturating_sub(RETENTION_S));
         let tallies = recorded.by_object.get(&object).map(|ledger| ledger.since(since_s)).unwrap_or_default();
         TallyReport { since_s: since_s.max(oldest_s), tallies }
+    }
+}
+
+/// Adds recorded tallies to their owners' logs. This blocks.
+pub(super) fn add_to_logs(logs: &Logs, state: &State, me: NodeId, recorded: &Collected, at: Timestamp) {
+    for (object, tallies) in recorded {
+        let (Object::App(owner) | Object::Database(owner)) = object else { continue };
+        if let Err(error) = logs.add_tallies(state, me, *owner, tallies, at) {
+            tracing::warn!(%owner, %error, "slow pages or queries are counted only in memory");
+        }
     }
 }
 

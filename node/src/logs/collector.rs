@@ -97,7 +97,7 @@ struct Target<'a> {
 }
 
 impl Writer {
-    /// Accepts lines that this node has logged. Every new line of every log passes here, once.
+    /// Accepts lines that this node has logged. Every line that users read passes here, once.
     fn take_in(&mut self, owner: &Owner, lines: Vec<LogLine>) {
         for mut line in record::join_traces(lines) {
             if line.time_us < owner.addresses_from_us {

@@ -8,10 +8,11 @@
 //! | module | job |
 //! |---|---|
 //! | `spool`, `engine` | read what the writers have added |
-//! | `collector` | appends it to this node's open segment; every new line passes `Writer::take_in` |
+//! | `collector` | appends it to this node's open segment; every line that users read passes `Writer::take_in` |
 //! | `segment`, `record` | the stored format: files of compressed, encrypted blocks with their time ranges |
 //! | `replicas` | copies segments to another node, and again when that one is lost |
 //! | `retention` | packs segments, removes clients' addresses, and deletes by age, quota and policy |
+//! | `tallies` | adds the counts of slow pages and queries, as lines that users' searches omit |
 //! | `search` | finds the newest matching lines in everything that this node stores |
 //!
 //! Nothing about segments is in the state, and a log without new lines causes no write and no request
@@ -32,6 +33,7 @@ mod retention;
 mod search;
 mod segment;
 mod spool;
+mod tallies;
 #[cfg(test)]
 mod tests;
 

@@ -13,7 +13,7 @@ use std::{
 
 use scp_model::app::order::LogLine;
 
-const SEPARATOR: char = '\x1f';
+pub(super) const SEPARATOR: char = '\x1f';
 const LINE_BREAK: char = '\x1e';
 /// What replaces an address.
 const REMOVED: &str = "(removed)";

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
+use memchr::memmem::Finder;
 use scp_backend::{
     logs::{Found, FoundLine, LogSearch, Matcher, Newest},
     requests::{GetAppLog, SearchLog},
@@ -21,7 +22,7 @@ use tokio::{task::spawn_blocking, time::Instant};
 
 use super::{
     Logs, Owner,
-    record::{Record, without_addresses},
+    record::{Record, SEPARATOR, without_addresses},
     retention::dropped_until_us,
     segment::{Reader, Segment, Span, is_locked},
 };
@@ -36,6 +37,7 @@ struct Search<'a> {
     logs: &'a Logs,
     owner: &'a Owner,
     matcher: Matcher,
+    literal: Option<Finder<'static>>,
     newest: Newest,
     oldest_us: Option<u64>,
     has_unreadable: bool,
@@ -81,8 +83,9 @@ impl Logs {
         asked.since_us = asked.since_us.max(owner.kept_from_us);
         let newest = Newest::new(asked.lines_max);
         let matcher = Matcher::new(asked).map_err(io::Error::other)?;
+        let literal = literal(&matcher.search).map(|text| Finder::new(text.as_bytes()).into_owned());
         let mut search =
-            Search { logs: self, owner, matcher, newest, oldest_us: None, has_unreadable: false };
+            Search { logs: self, owner, matcher, literal, newest, oldest_us: None, has_unreadable: false };
 
         // Collect first, so that a line is found as soon as it is written. The collector reports the errors.
         // Without the key it stops reading, so newer lines may be missing.
@@ -102,6 +105,17 @@ impl Logs {
             has_unreadable: search.has_unreadable,
         })
     }
+}
+
+/// A text in lower case that every matching record has. It is found several times faster than a pattern that ignores case, and
+/// than by parsing each record.
+fn literal(search: &LogSearch) -> Option<String> {
+    let text = match (&search.grep, &search.status, &search.source) {
+        (Some(grep), _, _) if grep.is_ascii() && !grep.contains('*') => grep.clone(),
+        (None, None, Some(source)) => format!("{SEPARATOR}{source}"),
+        _ => return None,
+    };
+    Some(text.to_ascii_lowercase())
 }
 
 impl Search<'_> {
@@ -178,12 +192,14 @@ impl Search<'_> {
     }
 
     fn scan(&mut self, origin: NodeId, records: &[u8]) {
+        let folded = if self.literal.is_some() { records.to_ascii_lowercase() } else { Vec::new() };
         let mut candidates = Vec::new();
         let mut from = 0;
         while from < records.len() {
-            let hit = match self.matcher.scanner() {
-                Some(pattern) => pattern.find_at(records, from).map(|hit| hit.start()),
-                None => Some(from),
+            let hit = match (&self.literal, self.matcher.scanner()) {
+                (Some(literal), _) => literal.find(&folded[from..]).map(|at| from + at),
+                (None, Some(pattern)) => pattern.find_at(records, from).map(|hit| hit.start()),
+                (None, None) => Some(from),
             };
             let Some(hit) = hit else { break };
             let start = memchr::memrchr(b'\n', &records[from..hit]).map_or(from, |at| from + at + 1);

@@ -2,9 +2,12 @@
 
 use std::{fs, io::Write, time::Duration};
 
-use scp_backend::logs::{Found, LogSearch};
+use scp_backend::logs::{Found, LogSearch, TALLIES};
 use scp_host::file::parsed_names;
-use scp_model::app::order::LogLine;
+use scp_model::{
+    app::order::LogLine,
+    tally::{Tallies, Tally, Topic},
+};
 
 use super::{retention::Tidying, segment::Stage, *};
 use crate::peers::wire::StoreLog;
@@ -102,6 +105,30 @@ fn with_three_hours() -> Node {
     }
     assert_eq!(node.texts().len(), 3);
     node
+}
+
+#[test]
+fn a_plain_text_is_found_in_any_case() {
+    let node = Node::new(1);
+    node.log(10, "GET /Refund");
+    node.log(10, "GET /news");
+
+    let found = node.search(LogSearch { grep: Some("get /reFUND".into()), ..newest(10) });
+    assert_eq!(found.lines.iter().map(|line| &line.text).collect::<Vec<_>>(), ["GET /Refund"]);
+}
+
+#[test]
+fn tallies_reach_the_replica_and_only_a_search_for_them_finds_them() {
+    let node = Node::new(1);
+    let tallies = vec![(Topic::Query("SELECT ?".into()), Tally::slow(300))];
+    node.logs.add_tallies_of(&OWNER, &tallies, Timestamp(10 * HOUR_US / 1000)).unwrap();
+    node.log(10, "a request");
+    assert_eq!(node.texts(), ["a request"]);
+
+    let other = Node::new(2);
+    node.send_all_to(&other);
+    let found = other.search(LogSearch { source: Some(TALLIES.into()), ..newest(10) });
+    assert_eq!(serde_json::from_str::<Tallies>(&found.lines[0].text).unwrap(), tallies);
 }
 
 #[test]

@@ -27,11 +27,11 @@ pub struct AppDiagnosis {
     pub load: History,
     /// Releases and failovers, oldest first.
     pub marks: Vec<TimeMark>,
-    /// From when on all servers have counted the pages. A restart of `scpd` forgets them.
+    /// The lists of pages begin at this time, which is at most a week ago.
     pub counted_since: Time,
-    /// By the time that their slow requests took together.
+    /// They are ordered by the time that their slow requests took together.
     pub slow_pages: Vec<PageTally>,
-    /// By their number of failures.
+    /// They are ordered by their number of failures.
     pub failing_pages: Vec<PageTally>,
     pub databases: Vec<DatabaseDiagnosis>,
 }
@@ -42,9 +42,9 @@ pub struct DatabaseDiagnosis {
     pub load: History,
     /// Failovers and switchovers, oldest first.
     pub marks: Vec<TimeMark>,
-    /// From when on all servers have counted the queries.
+    /// The list of queries begins at this time, which is at most a week ago.
     pub counted_since: Time,
-    /// By the time that their slow runs took together.
+    /// They are ordered by the time that their slow runs took together.
     pub slow_queries: Vec<SlowQuery>,
 }
 

@@ -6,24 +6,20 @@ use scp_api_core::{
     call::{Answer, Call},
     probes::{Prober, plan},
 };
-use scp_backend::{
-    history::{Object, TallyReport},
-    probe::Recency,
-    requests::GetTallies,
-};
+use scp_backend::{history::Object, probe::Recency};
 use scp_model::{
-    Kind, NodeId, ResourceId, Timestamp,
+    Kind, ResourceId, Timestamp,
     database::{Database, settings},
     resource::{Resource, ResourceKey},
-    tally,
 };
 use scp_state::apps::AppRecord;
 use tokio::time::timeout;
 
 use super::history;
-use crate::records::ANSWERS_WITHIN;
 use crate::{
     body::Params,
+    records::ANSWERS_WITHIN,
+    tallies,
     v1::{self, HistoryRange},
     view::{
         diagnosis as view,
@@ -48,7 +44,7 @@ pub(crate) async fn of_app(
     let (mut load, latency, counted, databases, evidence) = join!(
         read_load(&call, Object::App(id), range),
         read_load(&call, Object::Latency(id), range),
-        read_tallies(&call, Object::App(id), range.step_s() * range.steps()),
+        tallies::read(&call, app.resource, Object::App(id), range.step_s() * range.steps()),
         join_all(databases),
         gather_evidence(&call, app),
     );
@@ -81,8 +77,10 @@ pub(crate) async fn of_database(
 
 async fn diagnose_database(call: &Call, database: &Resource, range: HistoryRange) -> v1::DatabaseDiagnosis {
     let object = Object::Database(database.id);
-    let (load, counted) =
-        join!(read_load(call, object, range), read_tallies(call, object, range.step_s() * range.steps()));
+    let (load, counted) = join!(
+        read_load(call, object, range),
+        tallies::read(call, database, object, range.step_s() * range.steps())
+    );
 
     v1::DatabaseDiagnosis {
         database: reference(database),
@@ -107,30 +105,13 @@ async fn read_load(call: &Call, object: Object, range: HistoryRange) -> v1::Hist
     history::read(call, object.kind(), Some(object), range).await
 }
 
-/// The tallies of the last `period_s` seconds, from the nodes that answer.
-async fn read_tallies(call: &Call, object: Object, period_s: u64) -> TallyReport {
-    let since_s = (call.cluster().now().0 / 1000).saturating_sub(period_s);
-    let request = GetTallies { object, since_s };
-    let asked: Vec<_> = call.state.nodes_up().map(|node| ask(call, node.id, request.clone())).collect();
-    let reports: Vec<TallyReport> = join_all(asked).await.into_iter().flatten().collect();
-
-    TallyReport {
-        since_s: reports.iter().map(|report| report.since_s).max().unwrap_or(since_s),
-        tallies: tally::merge(reports.into_iter().flat_map(|report| report.tallies)),
-    }
-}
-
-async fn ask(call: &Call, node: NodeId, request: GetTallies) -> Option<TallyReport> {
-    timeout(ANSWERS_WITHIN, call.cluster().call(node, request, ANSWERS_WITHIN)).await.ok()?.ok()
-}
-
 async fn gather_evidence(call: &Call, app: AppRecord<'_>) -> Evidence {
     let object = Object::App(app.resource.id);
     let databases: Vec<_> =
         databases_of(call, app).into_iter().map(|database| database_evidence(call, database)).collect();
     let shares: Vec<_> = app.spec.template.shares().map(|id| share_evidence(call, id)).collect();
     let (recent, hour, databases, shares) = join!(
-        read_tallies(call, object, RECENT_S),
+        tallies::read(call, app.resource, object, RECENT_S),
         read_load(call, object, HistoryRange::Hour),
         join_all(databases),
         join_all(shares),
@@ -149,7 +130,7 @@ async fn database_evidence(call: &Call, database: &Resource) -> DatabaseEvidence
     let memory_mib = call.state.spec_of::<Database>(database.id).map_or(0, |spec| spec.resources.memory_mib);
     DatabaseEvidence {
         database: reference(database),
-        tallies: read_tallies(call, Object::Database(database.id), RECENT_S).await.tallies,
+        tallies: tallies::read(call, database, Object::Database(database.id), RECENT_S).await.tallies,
         connections_allowed: settings::max_connections_allowed(memory_mib),
     }
 }

@@ -210,7 +210,8 @@ mod tests {
     use super::*;
 
     fn line(time_us: u64, source: &str, text: &str) -> FoundLine {
-        let (source, text) = (source.to_owned(), text.to_owned());
+        let source = source.to_owned();
+        let text = text.to_owned();
         FoundLine { time_us, origin: NodeId(1), source, release: 0, epoch: 0, text }
     }
 

@@ -38,7 +38,8 @@ async fn fields(city: &FakeCity, user: &str, path: &str, list: &str, field: &str
 #[tokio::test]
 async fn what_is_full_within_14_days_has_a_warning_for_those_who_may_see_it() {
     let city = FakeCity::new().await;
-    let (soon, later) = (share(&city, "soon").await, share(&city, "later").await);
+    let soon = share(&city, "soon").await;
+    let later = share(&city, "later").await;
     *city.cluster.space.lock().expect("no panic") = vec![
         full_in(Object::Volume(later), 15),
         full_in(Object::Volume(soon), 13),

@@ -44,7 +44,7 @@ pub struct Args {
     /// The time that is covered: hour, day, week, month or year
     #[arg(long, requires = "name", value_parser = parse_range)]
     range: Option<v1::HistoryRange>,
-    /// Those of every project that you may see
+    /// List the applications of every project that you may see
     #[arg(long, short = 'A', conflicts_with = "name")]
     all_projects: bool,
 }

@@ -20,7 +20,7 @@ use crate::{Prepared, Result};
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct CityFacts {
     added_roots: Vec<String>,
-    /// By image; `None` for one that the city could not read.
+    /// The key is the image. The value is `None` if the city could not read it.
     pub configs: BTreeMap<String, Option<AppImageConfig>>,
 }
 

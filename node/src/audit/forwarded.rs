@@ -151,7 +151,8 @@ mod tests {
             let proposal = scp_codec::to_payload(&proposal).unwrap();
             let note = scp_codec::to_payload(&note).unwrap();
             chain.head = chain.head_after(index, &proposal, &note);
-            let (proposal, note) = (proposal.into(), note.into());
+            let proposal = proposal.into();
+            let note = note.into();
             if index != lost {
                 bytes.extend(file::encode(&Record {
                     index,

@@ -313,7 +313,8 @@ impl Service for Sampler {
             }
             let written = history.store.record(at_s, &rows);
 
-            let (readings, before) = (history.readings.load_full(), history.outlooks.load_full());
+            let readings = history.readings.load_full();
+            let before = history.outlooks.load_full();
             history.outlooks.store(Arc::new(space::outlooks(
                 &history.store,
                 &state,

@@ -44,7 +44,8 @@ impl Service for HistoryRetention {
             return Ok(());
         }
 
-        let (history, proposer) = (self.history.clone(), self.proposer.clone());
+        let history = self.history.clone();
+        let proposer = self.proposer.clone();
         let deleted = spawn_blocking(move || {
             // Read the state after the directory, because an object may be newer than this round.
             history.store.delete(&|name| is_obsolete(&proposer.published.state(), name))

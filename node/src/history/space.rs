@@ -245,7 +245,8 @@ fn samples(store: &Store, object: Object, ranges: &[HistoryRange], loaded_s: u64
 
         let from_s = if *range == HistoryRange::Month { 0 } else { loaded_s };
         for (step, value) in (first..).zip(used.values) {
-            let (start_s, end_s) = (step * step_s, (step + 1) * step_s);
+            let start_s = step * step_s;
+            let end_s = (step + 1) * step_s;
             if let Some(value) = value
                 && start_s >= from_s
                 && end_s <= covered_from_s

@@ -345,7 +345,8 @@ impl Service for Collector {
     async fn reconcile(&mut self) -> Result<()> {
         let Context { logs, proposer, .. } = self.context.clone();
         let state = proposer.published.state();
-        let (me, now) = (proposer.me(), proposer.clock.now());
+        let me = proposer.me();
+        let now = proposer.clock.now();
 
         let known = state.clone();
         let round = spawn_blocking(move || {

@@ -99,7 +99,8 @@ impl Cursor {
         }
 
         let start = length.saturating_sub(2 * CHUNK_BYTES);
-        let (mut offset, mut new_from) = (start, start);
+        let mut offset = start;
+        let mut new_from = start;
         let mut is_old = false;
         for line in read_range(file, start, length)?.split_inclusive(|byte| *byte == b'\n') {
             offset += line.len() as u64;
@@ -140,7 +141,8 @@ fn is_noise(text: &str) -> bool {
 /// The time at the start of a line: `2026-03-01 09:05:00.123` of PostgreSQL, or `2026-03-01  9:05:00` of MariaDB.
 fn stamp_us_of(text: &str) -> Option<u64> {
     let mut words = text.split_ascii_whitespace();
-    let (date, time) = (words.next()?, words.next()?);
+    let date = words.next()?;
+    let time = words.next()?;
     let stamp: scp_client::v1::Time = format!("{date}T{time:0>8}Z").parse().ok()?;
     Some(stamp.0.0 * 1000)
 }

@@ -147,7 +147,8 @@ impl Context {
 
     /// The owners whose logs this node may store.
     fn owners(&self, state: &State) -> Vec<Owner> {
-        let (me, now) = (self.proposer.me(), self.proposer.clock.now());
+        let me = self.proposer.me();
+        let now = self.proposer.clock.now();
         state.log_owners().filter_map(|resource| Owner::of(state, resource, me, now)).collect()
     }
 }

@@ -26,7 +26,8 @@ const PYTHON_TRACE: &str = "Traceback (most recent call last):";
 
 pub(super) fn encode(line: &LogLine, records: &mut Vec<u8>) {
     let LogLine { time_us, release, epoch, .. } = line;
-    let (source, text) = (escaped(&line.source), escaped(&line.text));
+    let source = escaped(&line.source);
+    let text = escaped(&line.text);
     writeln!(records, "{time_us}{SEPARATOR}{source}{SEPARATOR}{release}{SEPARATOR}{epoch}{SEPARATOR}{text}")
         .expect("memory takes every write");
 }

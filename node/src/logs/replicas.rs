@@ -154,7 +154,8 @@ impl Context {
         // A node that has lost the start of the file names its length once. More often, it is not keeping the parts.
         let mut has_gone_back = false;
         while offset < total {
-            let (file, length) = (file.clone(), PART_BYTES.min(total - offset) as usize);
+            let file = file.clone();
+            let length = PART_BYTES.min(total - offset) as usize;
             let read = spawn_blocking(move || {
                 let mut part = vec![0; length];
                 file.read_exact_at(&mut part, offset).map(|()| Bytes::from(part))

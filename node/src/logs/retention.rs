@@ -332,7 +332,8 @@ impl Service for Retention {
         }
 
         let state = self.context.proposer.published.state();
-        let (logs, me) = (self.context.logs.clone(), self.context.proposer.me());
+        let logs = self.context.logs.clone();
+        let me = self.context.proposer.me();
         let owners = self.context.owners(&state);
         let projects: BTreeSet<ProjectId> = owners.iter().map(|owner| owner.project).collect();
         let now = Tidied {

@@ -45,7 +45,8 @@ struct Search<'a> {
 
 impl Logs {
     pub async fn search(self: &Arc<Self>, proposer: &Proposer, request: SearchLog) -> io::Result<Found> {
-        let (SearchLog { owner, search }, me) = (request, proposer.me());
+        let SearchLog { owner, search } = request;
+        let me = proposer.me();
         let owner = Owner::find(&proposer.published.state(), owner, me, proposer.clock.now());
         let Some(owner) = owner else { return Ok(Found::default()) };
 

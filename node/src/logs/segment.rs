@@ -66,7 +66,8 @@ impl Span {
         if self.lines == 0 {
             return other;
         }
-        let (first_us, last_us) = (self.first_us.min(other.first_us), self.last_us.max(other.last_us));
+        let first_us = self.first_us.min(other.first_us);
+        let last_us = self.last_us.max(other.last_us);
         Self { first_us, last_us, lines: self.lines + other.lines }
     }
 }

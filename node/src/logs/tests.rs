@@ -159,7 +159,8 @@ fn a_search_that_stops_says_where_and_continuing_it_misses_nothing() {
     node.tidy(OWNER, u64::MAX);
 
     for deadline in [in_an_hour(), Instant::now()] {
-        let (mut texts, mut until_us) = (Vec::new(), None);
+        let mut texts = Vec::new();
+        let mut until_us = None;
         loop {
             let search = LogSearch { until_us, grep: Some("CLIENT".into()), ..newest(1) };
             let found = node.logs.search_until(&OWNER, node.id, search, deadline).unwrap();
@@ -194,7 +195,8 @@ fn a_full_quota_drops_the_oldest_lines_and_a_search_says_so() {
 
 #[test]
 fn a_replica_has_the_lines_of_its_origin_and_the_packed_one_replaces_it() {
-    let (mut origin, mut holder) = (with_three_hours(), Node::new(2));
+    let mut origin = with_three_hours();
+    let mut holder = Node::new(2);
     origin.send_all_to(&holder);
     assert_eq!(holder.search(newest(100)), origin.search(newest(100)));
 

@@ -71,7 +71,8 @@ impl AuditForwarder {
         let entries = &batch.entries[..batch.entries.partition_point(|entry| entry.index <= state.index)];
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(()) };
 
-        let (me, now) = (self.proposer.me(), self.proposer.clock.now());
+        let me = self.proposer.me();
+        let now = self.proposer.clock.now();
         let sender = Sender::of(state, me);
         let mut frames = String::new();
 

@@ -113,7 +113,8 @@ async fn a_receiver_that_hangs_up_acknowledges_nothing() {
 #[test]
 fn a_full_outbox_drops_only_the_lines_of_the_flood() {
     let line = |text: String| LogLine { time_us: 0, source: "web".into(), release: 0, epoch: 0, text };
-    let (flood, quiet) = (ResourceId::from_u128(1), ResourceId::from_u128(2));
+    let flood = ResourceId::from_u128(1);
+    let quiet = ResourceId::from_u128(2);
     let outbox = Outbox::default();
 
     outbox.push(quiet, vec![line("once".into())]);

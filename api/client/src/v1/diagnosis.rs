@@ -20,7 +20,7 @@ pub struct DiagnosisQuery {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct AppDiagnosis {
-    /// From the last five minutes, whatever the range. Absent unless the evidence is clear.
+    /// The cause comes from the last five minutes, whatever the range. It is absent unless the evidence is clear.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<LikelyCause>,
     /// The series of the history's kinds `app` and `latency`.
@@ -77,13 +77,13 @@ pub struct TimeMark {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PageTally {
     pub method: String,
-    /// With `*` for ids and values.
+    /// The path has `*` for ids and values.
     pub path: String,
     /// As `grep` of the application's log, it finds the router's lines of this page.
     pub log_text: String,
     /// The requests whose response took 250 ms or more to start.
     pub slow_requests: u64,
-    /// Of the slow requests.
+    /// The mean counts only the slow requests.
     pub mean_ms: u64,
     pub longest_ms: u64,
     /// The responses with a status of 500 or more.
@@ -96,7 +96,7 @@ pub struct PageTally {
 /// A statement's runs of 250 ms or more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SlowQuery {
-    /// With `?` for each value or list of values.
+    /// The statement has `?` for each value or list of values.
     pub statement: String,
     pub runs: u64,
     pub mean_ms: u64,

@@ -89,7 +89,7 @@ pub struct LogSettingsSet {
     /// 1 to 400. A shorter retention deletes the older lines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub days: Option<u64>,
-    /// At most `days`. With 0, no address is stored.
+    /// It is at most `days`. With 0, no address is stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address_days: Option<u64>,
 }

@@ -234,7 +234,8 @@ mod tests {
     use super::*;
 
     fn found(times_us: &[u64], stopped_at_us: Option<u64>) -> Option<Found> {
-        let (source, text) = (String::from("router"), String::from("GET"));
+        let source = String::from("router");
+        let text = String::from("GET");
         let line = FoundLine { time_us: 0, origin: NodeId(1), source, release: 0, epoch: 0, text };
         let lines = times_us.iter().map(|time_us| FoundLine { time_us: *time_us, ..line.clone() }).collect();
         Some(Found { lines, stopped_at_us, oldest_us: Some(5), ..Found::default() })
@@ -244,7 +245,8 @@ mod tests {
     fn an_answer_covers_only_what_every_node_has_searched_and_names_the_absent() {
         let search = LogSearch { lines_max: 10, ..LogSearch::default() };
         let merged = |stopped_at_us| {
-            let (first, second) = (found(&[10, 30], None), found(&[30, 40], stopped_at_us));
+            let first = found(&[10, 30], None);
+            let second = found(&[30, 40], stopped_at_us);
             let replies = vec![(NodeId(1), first), (NodeId(2), second), (NodeId(3), None)];
             merge(&search, replies, Timestamp(1), |node| format!("n{}", node.0))
         };

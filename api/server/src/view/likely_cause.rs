@@ -36,7 +36,7 @@ const STATEMENT_CHARS_MAX: usize = 120;
 #[derive(Debug)]
 pub(crate) struct Evidence {
     pub(crate) app: v1::Reference,
-    /// Of its pages and its memory.
+    /// The tallies are those of the application's pages and memory.
     pub(crate) tallies: Tallies,
     pub(crate) databases: Vec<DatabaseEvidence>,
     pub(crate) shares: Vec<ShareEvidence>,
@@ -65,7 +65,7 @@ pub(crate) struct ReleaseEvidence {
     pub(crate) number: u64,
     pub(crate) previous: u64,
     pub(crate) before: Served,
-    /// Its first five minutes, and its last.
+    /// `first` covers the release's first five minutes, and `latest` the last five.
     pub(crate) first: Served,
     pub(crate) latest: Served,
 }
@@ -309,7 +309,8 @@ mod tests {
     #[test]
     fn a_release_is_named_only_if_the_trouble_began_with_it() {
         let good = Served { requests: 100.0, errors: 1.0, waited_s: 5.0 };
-        let (broken, sluggish) = (Served { errors: 40.0, ..good }, Served { waited_s: 200.0, ..good });
+        let broken = Served { errors: 40.0, ..good };
+        let sluggish = Served { waited_s: 200.0, ..good };
         let with = |before, first, latest| {
             let release = ReleaseEvidence { number: 4, previous: 3, before, first, latest };
             kind(&Evidence { release: Some(release), ..shop(Vec::new(), Vec::new()) })

@@ -5,7 +5,7 @@ use scp_model::Text;
 
 use crate::texts;
 
-/// In lower case, because Go and Node.js write it so.
+/// The text is in lower case, because Go and Node.js write it so.
 const NO_SPACE: &str = "no space left on device";
 
 /// Returns `None` unless a build has logged that its disk is full. `lines` are the end of the failed release's log.

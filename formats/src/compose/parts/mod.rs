@@ -27,7 +27,7 @@ pub struct ComposeParts {
     pub variables: BTreeMap<String, String>,
     /// The decisions of the push, which later pushes follow: where each volume is, and which databases are managed.
     pub stated: BTreeMap<String, String>,
-    /// By engine, as is the next field.
+    /// The key of this map and of the next is the engine.
     pub databases: BTreeMap<String, DatabaseProfile>,
     pub logins: BTreeMap<String, Vec<v1::StatedLogin>>,
 }

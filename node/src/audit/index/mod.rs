@@ -210,7 +210,7 @@ impl<'a> Records<'a> {
         Ok(Some(summary))
     }
 
-    /// At least all blocks in which an entry of these authors meets the term.
+    /// Returns at least all blocks in which an entry of these authors meets the term.
     fn blocks_of(&self, term: &AuditTerm, authors: &[Author]) -> io::Result<Blocks> {
         let names: Vec<String>;
         let labels: Vec<Label<'_>> = match term {

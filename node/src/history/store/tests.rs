@@ -74,7 +74,8 @@ fn the_week_of_release_0_4_is_read_and_enters_the_longer_ranges() {
 
 #[test]
 fn a_replica_equals_its_origin_after_each_pass_and_survives_pruning() {
-    let ((_dir, origin), (_other_dir, holder)) = (store(), store());
+    let (_dir, origin) = store();
+    let (_other_dir, holder) = store();
     let replica = holder.replica(NodeId(1));
     let mut since_s = 0;
     for sample in 0..600_u16 {
@@ -101,7 +102,8 @@ fn damage_reads_as_a_gap_and_is_overwritten() {
     let (_dir, store) = store();
     let record = || store.record(START_S, &[(NODE, vec![Some(7.0)])]).unwrap();
     let first = || values(&store, HistoryRange::Hour, START_S).first().copied().flatten();
-    let (path, at) = (store.path(NODE), offset(HistoryRange::Hour, START_S / 15) as usize);
+    let path = store.path(NODE);
+    let at = offset(HistoryRange::Hour, START_S / 15) as usize;
     record();
 
     let whole = fs::read(&path).unwrap();

@@ -95,7 +95,8 @@ fn fill(city: &City, app: &str, bytes_wanted: u64) -> Result<usize> {
     let count = bytes_wanted / LINE_BYTES;
     let start_us = UNIX_EPOCH.elapsed()?.as_micros() as u64 - PERIOD_US;
     for number in 0..count {
-        let (time_us, text) = (start_us + number * (PERIOD_US / count), request(number));
+        let time_us = start_us + number * (PERIOD_US / count);
+        let text = request(number);
         writeln!(to_zstd, "{time_us} router {text}")?;
         writeln!(
             to_spool,

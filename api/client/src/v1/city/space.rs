@@ -54,9 +54,9 @@ pub struct SpaceUse {
     pub project: Option<Reference>,
     /// The node of a disk.
     pub node: Option<Reference>,
-    /// Of a volume: the blocks that were written and not discarded.
+    /// A volume uses the blocks that were written and not discarded.
     pub used_bytes: u64,
-    /// Absent for an S3 bucket.
+    /// An S3 bucket has no size.
     pub size_bytes: Option<u64>,
     /// The use at which it counts as full. That exceeds the size of a share that grows by itself.
     pub limit_bytes: Option<u64>,

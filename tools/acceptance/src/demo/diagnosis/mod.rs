@@ -36,7 +36,7 @@ use crate::{
 
 const GOALS: Goals = &[
     ("causes_found", Goal::Exactly(6)),
-    // From the overview to the cause that is farthest from it.
+    // The clicks lead from the overview to the cause that is farthest from it.
     ("clicks_max", Goal::AtMost(4.0)),
     // The lines of the application and of the router that were older than 10 s at the power cut.
     ("log_lines_checked", Goal::AtLeast(100)),

@@ -2,9 +2,12 @@
 
 use std::{fs, io::Write, time::Duration};
 
-use scp_backend::logs::{Found, LogSearch};
+use scp_backend::logs::{Found, LogSearch, TALLIES};
 use scp_host::file::parsed_names;
-use scp_model::app::order::LogLine;
+use scp_model::{
+    app::order::LogLine,
+    tally::{Tallies, Tally, Topic},
+};
 
 use super::{retention::Tidying, segment::Stage, *};
 use crate::peers::wire::StoreLog;
@@ -105,6 +108,30 @@ fn with_three_hours() -> Node {
 }
 
 #[test]
+fn a_plain_text_is_found_in_any_case() {
+    let node = Node::new(1);
+    node.log(10, "GET /Refund");
+    node.log(10, "GET /news");
+
+    let found = node.search(LogSearch { grep: Some("get /reFUND".into()), ..newest(10) });
+    assert_eq!(found.lines.iter().map(|line| &line.text).collect::<Vec<_>>(), ["GET /Refund"]);
+}
+
+#[test]
+fn tallies_reach_the_replica_and_only_a_search_for_them_finds_them() {
+    let node = Node::new(1);
+    let tallies = vec![(Topic::Query("SELECT ?".into()), Tally::slow(300))];
+    node.logs.add_tallies_of(&OWNER, &tallies, Timestamp(10 * HOUR_US / 1000)).unwrap();
+    node.log(10, "a request");
+    assert_eq!(node.texts(), ["a request"]);
+
+    let other = Node::new(2);
+    node.send_all_to(&other);
+    let found = other.search(LogSearch { source: Some(TALLIES.into()), ..newest(10) });
+    assert_eq!(serde_json::from_str::<Tallies>(&found.lines[0].text).unwrap(), tallies);
+}
+
+#[test]
 fn a_line_waits_for_its_key_and_is_then_in_no_file_as_plain_text() {
     let mut node = Node::new(1);
     let keys = Keyring::default();
@@ -132,7 +159,8 @@ fn a_search_that_stops_says_where_and_continuing_it_misses_nothing() {
     node.tidy(OWNER, u64::MAX);
 
     for deadline in [in_an_hour(), Instant::now()] {
-        let (mut texts, mut until_us) = (Vec::new(), None);
+        let mut texts = Vec::new();
+        let mut until_us = None;
         loop {
             let search = LogSearch { until_us, grep: Some("CLIENT".into()), ..newest(1) };
             let found = node.logs.search_until(&OWNER, node.id, search, deadline).unwrap();
@@ -167,7 +195,8 @@ fn a_full_quota_drops_the_oldest_lines_and_a_search_says_so() {
 
 #[test]
 fn a_replica_has_the_lines_of_its_origin_and_the_packed_one_replaces_it() {
-    let (mut origin, mut holder) = (with_three_hours(), Node::new(2));
+    let mut origin = with_three_hours();
+    let mut holder = Node::new(2);
     origin.send_all_to(&holder);
     assert_eq!(holder.search(newest(100)), origin.search(newest(100)));
 

@@ -20,18 +20,18 @@ pub struct DiagnosisQuery {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct AppDiagnosis {
-    /// From the last five minutes, whatever the range. Absent unless the evidence is clear.
+    /// The cause comes from the last five minutes, whatever the range. It is absent unless the evidence is clear.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<LikelyCause>,
     /// The series of the history's kinds `app` and `latency`.
     pub load: History,
     /// Releases and failovers, oldest first.
     pub marks: Vec<TimeMark>,
-    /// From when on all servers have counted the pages. A restart of `scpd` forgets them.
+    /// The lists of pages begin at this time, which is at most a week ago.
     pub counted_since: Time,
-    /// By the time that their slow requests took together.
+    /// They are ordered by the time that their slow requests took together.
     pub slow_pages: Vec<PageTally>,
-    /// By their number of failures.
+    /// They are ordered by their number of failures.
     pub failing_pages: Vec<PageTally>,
     pub databases: Vec<DatabaseDiagnosis>,
 }
@@ -42,9 +42,9 @@ pub struct DatabaseDiagnosis {
     pub load: History,
     /// Failovers and switchovers, oldest first.
     pub marks: Vec<TimeMark>,
-    /// From when on all servers have counted the queries.
+    /// The list of queries begins at this time, which is at most a week ago.
     pub counted_since: Time,
-    /// By the time that their slow runs took together.
+    /// They are ordered by the time that their slow runs took together.
     pub slow_queries: Vec<SlowQuery>,
 }
 
@@ -77,13 +77,13 @@ pub struct TimeMark {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PageTally {
     pub method: String,
-    /// With `*` for ids and values.
+    /// The path has `*` for ids and values.
     pub path: String,
     /// As `grep` of the application's log, it finds the router's lines of this page.
     pub log_text: String,
     /// The requests whose response took 250 ms or more to start.
     pub slow_requests: u64,
-    /// Of the slow requests.
+    /// The mean counts only the slow requests.
     pub mean_ms: u64,
     pub longest_ms: u64,
     /// The responses with a status of 500 or more.
@@ -96,7 +96,7 @@ pub struct PageTally {
 /// A statement's runs of 250 ms or more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SlowQuery {
-    /// With `?` for each value or list of values.
+    /// The statement has `?` for each value or list of values.
     pub statement: String,
     pub runs: u64,
     pub mean_ms: u64,

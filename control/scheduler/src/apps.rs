@@ -6,6 +6,7 @@
 //! - Nothing of a release starts while its data is lost or is being restored.
 //! - A [`persistent`] application stops first, and then starts. So does any other for a migration.
 
+mod archived_log;
 mod archives;
 mod live;
 pub(crate) mod persistent;
@@ -33,6 +34,7 @@ use scp_state::{
     feasibility,
 };
 
+pub use self::archived_log::LOG_NOT_ARCHIVED;
 use crate::{
     Round,
     board::{Board, Slot},

@@ -2,6 +2,7 @@
 
 scp_model::catalogue! {
     rollback_meets_kept_data() = "it would start earlier code on the data that the cancelled update has changed";
+    update_could_not_return(database) = "the update has not begun, because database {database} could not be restored if it failed";
     does_not_serve_share(value) = "{value} does not serve its share";
     no_node_could_take_instance(label, placement_minutes_max, causes) = "no node could take its instance {label} for {placement_minutes_max} minutes: {causes}";
 

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use scp_model::{
     Command, OperationId, Report, ResourceId, Subject,
-    app::Binding,
+    app::{Binding, status::ReleasePhase},
     database::{BACKUP_FAULT, Database, DatabaseStatus, Engine},
     operation::{ChangeOperation, OperationChange, OperationKind, Work, Workflow},
     resource::Spec,
 };
+use scp_scheduler::apps::LOG_NOT_ARCHIVED;
 
 use crate::{
     city::{ControlPlane, KEY, SHOP},
@@ -85,6 +86,64 @@ fn an_update_does_not_wait_for_backups_that_fail() {
     let primary = status.members.get_mut(&status.primary.expect("it has a primary")).expect("a member");
     primary.message = Some(format!("{BACKUP_FAULT}: the disk is full"));
     assert_eq!(awaited(&city), None);
+}
+
+/// Like [`with_ledger`], but the database has a full backup.
+fn with_saved_ledger() -> ControlPlane {
+    let mut city = with_ledger();
+    let now = city.town.now;
+    ledger(&mut city).backup.full_at = now;
+    city
+}
+
+/// Sets the fault of the ledger's backups. It gets a member first if it has none.
+fn report_backups(city: &mut ControlPlane, fault: Option<&str>) {
+    city.town.report("n1", vec![Report::Engines([(Engine::Postgres, "15".into())].into())]);
+    city.schedule();
+
+    let status = ledger(city);
+    let primary = status.members.get_mut(&status.primary.expect("it has a primary")).expect("a member");
+    primary.message = fault.map(|fault| format!("{BACKUP_FAULT}: {fault}: the disk is full"));
+}
+
+#[test]
+fn an_update_fails_before_the_old_release_stops_if_the_log_is_not_archived() {
+    for mut city in [with_ledger(), with_saved_ledger()] {
+        report_backups(&mut city, Some(LOG_NOT_ARCHIVED));
+        city.push(&[]);
+        city.run(60);
+
+        let ReleasePhase::Failed(why) = city.phase(2) else { panic!("it is {:?}", city.phase(2)) };
+        assert!(why.contains("its log is not archived: the disk is full"), "{why}");
+        assert!(why.contains(&format!("scpctl db show {LEDGER}")), "{why}");
+        assert_eq!((city.status().update, city.starts("release"), city.fewest), (None, 1, 2));
+    }
+}
+
+#[test]
+fn an_update_outwaits_a_brief_fault_of_the_archive_and_ignores_other_faults() {
+    let mut city = with_saved_ledger();
+    report_backups(&mut city, Some(LOG_NOT_ARCHIVED));
+    city.push(&[]);
+    city.run(30);
+    assert_eq!((city.status().next, city.starts("release"), city.fewest), (Some(2), 1, 2));
+
+    report_backups(&mut city, Some("some files are on one server only"));
+    city.run(60);
+    assert_eq!(city.status().live, Some(2));
+}
+
+#[test]
+fn a_rollback_needs_no_archived_log() {
+    let mut city = with_saved_ledger();
+    let first = city.app().template.package;
+    city.push(&[]);
+    city.run(60);
+
+    report_backups(&mut city, Some(LOG_NOT_ARCHIVED));
+    city.change(|app| app.template.package = first);
+    city.run(60);
+    assert_eq!(city.status().live, Some(3));
 }
 
 #[test]

@@ -183,7 +183,8 @@ impl<'a> Plan<'_, 'a> {
             && self.stops_first(number)
             && !status.needs_staging(number)
             && self.round.state.awaited_backup(self.app, self.round.view.now).is_none()
-            && (has_begun() || (self.has_data(number) && self.fits_alone(number)))
+            && (has_begun()
+                || (self.has_data(number) && self.unarchived_database().is_none() && self.fits_alone(number)))
     }
 
     /// Plans the next step of a release that takes over the files. `job` is the release command or the first
@@ -201,7 +202,7 @@ impl<'a> Plan<'_, 'a> {
             return self.relapsed(&[(epoch, instance)]).or(is_ready.then_some(AppStep::Promote));
         }
         if !self.is_switching() {
-            return self.fail_if_overdue(board, number, job);
+            return self.fail_if_unarchived().or_else(|| self.fail_if_overdue(board, number, job));
         }
 
         // No share's server can move to fence a node that does not remove a disposable instance.

@@ -17,6 +17,8 @@ use crate::{
     paths::running,
 };
 
+/// The scheduler finds these words in a primary's message, and then begins no update of its applications.
+pub const LOG_NOT_ARCHIVED: &str = "its log is not archived";
 pub(super) const BACKLOG_POLL: Duration = Duration::from_secs(2);
 /// Name of the file that requests archiving. A file is used because requests arrive in another process, the
 /// gateway.
@@ -81,7 +83,7 @@ impl Keeping {
 
             let error = error.map(|error| {
                 tracing::warn!(database = %self.site.database, %error, "logs were not archived");
-                format!("its log is not archived: {error}")
+                format!("{LOG_NOT_ARCHIVED}: {error}")
             });
             self.report.send_modify(|report| report.archive_error = error);
 

@@ -22,7 +22,7 @@ use tokio::{
     task::AbortHandle,
 };
 
-use super::{BackupStores, Rehearsal, catalog::Catalog, remote::Kept};
+use super::{BackupStores, LOG_NOT_ARCHIVED, Rehearsal, catalog::Catalog, remote::Kept};
 use crate::engine::{Engine, Site};
 
 /// Interval between log archives, which bounds the data lost if all members of a database are lost.
@@ -170,12 +170,16 @@ impl Keeper {
     pub(crate) fn done(&self) -> (Backup, Option<String>) {
         let report = self.keeping.report.borrow();
         let is_late = report.backup.full_at.0 > 0 && now().since_ms(report.backup.until) > LATE_AFTER_MS;
-        let late = is_late.then(|| "the last ten minutes cannot be restored yet".to_owned());
+        let late = is_late.then(|| {
+            let why =
+                report.maintenance_error.as_deref().unwrap_or("the last ten minutes cannot be restored yet");
+            format!("{LOG_NOT_ARCHIVED}: {why}")
+        });
         let errors = [
             &report.archive_error,
+            &late,
             &report.maintenance_error,
             &report.test_restore_error,
-            &late,
             &report.verification_error,
         ];
         (report.backup.clone(), errors.into_iter().flatten().next().cloned())

@@ -35,6 +35,16 @@ fn defers_backups(since_restore: Duration, wanted: &ReplicationSpec<'_>) -> bool
     commits_wait && !wanted.others.is_empty() && since_restore < BACKUPS_DEFERRED_FOR
 }
 
+/// An urgent warning displaces that of the backups, unless the log is not archived: updates of applications depend on that.
+fn with_backup_warning(urgent: Option<String>, of_backups: Option<String>) -> Option<String> {
+    match (urgent, of_backups) {
+        (Some(urgent), Some(fault)) if fault.contains(backup::LOG_NOT_ARCHIVED) => {
+            Some(format!("{fault}; {urgent}"))
+        }
+        (urgent, of_backups) => urgent.or(of_backups),
+    }
+}
+
 impl RunningMember {
     /// Runs one iteration as primary: configures which replicas must acknowledge commits, then admits clients, and then replicas.
     pub(super) async fn lead(
@@ -114,7 +124,8 @@ impl RunningMember {
         let unlogged = engine.unlogged_table(order);
         self.has_unlogged_tables = unlogged.is_some();
         let disk_warning = self.watch_disk(engine, order).await?;
-        let warning = disk_warning.or(unsettled).or(unlogged).or(backup_warning).or(update_warning);
+        let warning =
+            with_backup_warning(disk_warning.or(unsettled).or(unlogged), backup_warning).or(update_warning);
         let warning = warning.or_else(|| self.created.warning.clone()).or_else(|| engine.advice());
         Ok(MemberRun::Serving { settled: self.settled, warning, level, lost, backup })
     }
@@ -250,6 +261,13 @@ mod tests {
     use scp_model::NodeId;
 
     use super::*;
+
+    #[test]
+    fn no_warning_hides_that_the_log_is_not_archived() {
+        let beside_disk = |fault: &str| with_backup_warning(Some("full".into()), Some(fault.into())).unwrap();
+        assert_eq!(beside_disk(backup::LOG_NOT_ARCHIVED), "its log is not archived; full");
+        assert_eq!(beside_disk("a test restore failed"), "full");
+    }
 
     #[test]
     fn backups_wait_only_briefly_and_only_while_nothing_can_be_committed() {

@@ -11,6 +11,7 @@ scp_model::catalogue! {
     return_could_lose_files(name) = "others can reach the share of app {name} now, and a return could lose their writes";
     return_could_lose_writes(name) = "a database of app {name} may have changed, and a return could lose other clients' writes or has no backup";
     no_writes_to_undo(title) = "Nothing was written to {title}, so it needs no restore";
+    stand_in_lost_its_server(title) = "The server of {title} is down, so its restore begins again on another";
     return_takes_too_long(name) = "the restore of the databases of app {name} takes too long, so it keeps its present data";
     restore_point_was_purged(database, release) = "the data that the database {database} had in release {release} was purged from the trash";
     returns_to_restore_point(name, release, time) = "Application {name} returns to release {release} as it was at {time}, without all that was written since";

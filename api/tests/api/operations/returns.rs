@@ -4,9 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use scp_backend::Storage;
 use scp_model::{
-    ImageId, Kind, ResourceId, Timestamp,
+    Actor, Command, ImageId, Kind, NodeId, Report, ResourceId, ResourceKey, Timestamp,
     app::update::{AppUpdate, AppUpdatePhase},
-    database::BACKUP_FAULT,
+    command::{AssignMember, MarkNodeDown},
+    database::{BACKUP_FAULT, Engine, MemberHealth},
+    fact::{MemberFact, MemberRun, ReportBatch},
+    node::Evidence,
     volume::snapshot::SnapshotOwner,
 };
 use serde_json::json;
@@ -18,13 +21,15 @@ use super::{
     kinds::{DATABASE_PASSWORD, add_services, make_newest_release_live},
 };
 use crate::{
-    apps::push,
+    apps::{push, report},
     city::{DEFAULT, FakeCity},
     packages::with_ready_databases,
 };
 
 /// Longer than any step of a return takes in this city.
 const STEP: Duration = Duration::from_secs(20);
+/// Shorter than a return waits for a server to take its stand-in.
+const BEFORE_PLACEMENT: Duration = Duration::from_secs(10);
 
 /// The persistent application `shop`, whose release 2 has failed on the share `files` and the database `ledger`.
 struct FailedUpdate {
@@ -96,6 +101,91 @@ impl FailedUpdate {
     fn phase(&self) -> AppUpdatePhase {
         self.city.cluster.snapshot().apps.statuses[&self.app].update.expect("it is recorded").phase
     }
+
+    /// Runs the return on the real state, in which the test acts as the scheduler and the members.
+    fn run_return(&self) {
+        tokio::spawn(self.city.api.run_operations(Default::default()));
+    }
+
+    /// Waits for the database's stand-in, and puts its only member on a node.
+    async fn place_stand_in(&self, node: NodeId) -> ResourceId {
+        sleep(BEFORE_PLACEMENT).await;
+        let cluster = &self.city.cluster;
+        let database = find(&self.city, Kind::Database, "ledger-r2").expect("the return has created it");
+
+        let basis = cluster.snapshot().storage.databases[&database].revision;
+        let assign = Command::AssignMember(AssignMember { database, node, wanted: true, basis });
+        cluster.apply_as(Actor::Leader(cluster.node), assign).result.expect("the node has the capacity");
+        database
+    }
+
+    /// Reports that a stand-in on this node is restored, and lets the return run until it waits for the share's revert.
+    async fn serve(&self, database: ResourceId) {
+        let state = self.city.cluster.snapshot();
+        let status = &state.storage.databases[&database];
+        let generation = state.resources[&ResourceKey { kind: Kind::Database, id: database }].generation;
+
+        let (level, lost, backup) = Default::default();
+        let run = MemberRun::Serving { settled: generation, warning: None, level, lost, backup };
+        let health = MemberHealth { configured: generation, ..MemberHealth::default() };
+        let (epoch, revision) = (status.term, status.revision);
+        let fact = MemberFact { database, epoch, generation, revision, run, sequence: 0, health };
+        report(&self.city, Report::Member(fact));
+        sleep(STEP).await;
+    }
+
+    /// The snapshot with the files that the failed release has left.
+    fn abandoned_files(&self) -> ImageId {
+        let owner = SnapshotOwner::Release { app: self.app, live: 2, next: 2 };
+        let state = self.city.cluster.snapshot();
+        let mut snapshots = state.storage.volumes[&self.share].snapshots.iter();
+        snapshots.find(|snapshot| snapshot.owner == owner && snapshot.is_taken).expect("they are saved").id
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_share_gets_the_failed_releases_files_back_if_the_switch_is_refused() {
+    let update = FailedUpdate::new().await;
+    let city = &update.city;
+    update.run_return();
+    let stand_in = update.place_stand_in(city.cluster.node).await;
+    update.serve(stand_in).await;
+
+    // The files are returning already when the switch becomes impossible.
+    city.put("member", "/v1/databases/ledger/protection", json!({ "protected": true })).await.ok();
+    assert_eq!(update.end_revert().await, Some(update.point));
+    assert_eq!(update.phase(), AppUpdatePhase::Returning, "nothing may start on the mixed data");
+
+    assert_eq!(update.end_revert().await, Some(update.abandoned_files()));
+    assert_eq!(update.phase(), AppUpdatePhase::Kept);
+    assert_eq!(find(city, Kind::Database, "ledger"), Some(update.database));
+    assert_eq!(find(city, Kind::Database, "ledger-r2"), None);
+
+    let shop = city.get("member", "/v1/apps/shop").await.ok();
+    assert!(shop["failed_update"]["restore_point"].is_string(), "a person can still go back: {shop}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_return_restores_again_if_its_stand_in_loses_its_server() {
+    let update = FailedUpdate::new().await;
+    let city = &update.city;
+    let node = city.add_node("second");
+    let reports = vec![Report::Engines([(Engine::Mysql, "10.11.6".into())].into())];
+    let engines = Command::Report(ReportBatch { node, reports });
+    city.cluster.apply_as(Actor::Node(node), engines).result.expect("a node reports on itself");
+
+    update.run_return();
+    let stranded = update.place_stand_in(node).await;
+    let evidence = Evidence { leader_silence_ms: 2500, observers: vec![(city.cluster.node, Some(2500))] };
+    city.cluster.must(Command::MarkNodeDown(MarkNodeDown { node, evidence }));
+
+    let stand_in = update.place_stand_in(city.cluster.node).await;
+    assert_ne!(stand_in, stranded);
+    update.serve(stand_in).await;
+
+    assert_eq!(update.end_revert().await, Some(update.point));
+    assert_eq!(update.phase(), AppUpdatePhase::Returned);
+    assert_eq!(find(city, Kind::Database, "ledger"), Some(stand_in));
 }
 
 #[tokio::test(start_paused = true)]

@@ -108,13 +108,25 @@ impl BackupStores {
     async fn lines(&self, place: NodeAddress, id: ResourceId, request: &str) -> io::Result<BTreeSet<String>> {
         let mut text = String::new();
         let read = async { self.ask(place, id, &[request]).await?.read_to_string(&mut text).await };
-        timeout(LISTED_WITHIN, read).await??;
+        tokio::select! {
+            read = timeout(LISTED_WITHIN, read) => { read??; }
+            () = self.until_down(place.node) => return Err(io::ErrorKind::HostUnreachable.into()),
+        }
 
         // The empty line at the end marks the list as complete.
         let list =
             text.strip_suffix("\n\n").or_else(|| text.strip_suffix('\n').filter(|rest| rest.is_empty()));
         let list = list.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
         Ok(list.lines().map(str::to_owned).collect())
+    }
+
+    /// Returns when a node is declared down. A server without power closes no connection, so a request would wait for its timeout.
+    async fn until_down(&self, node: NodeId) {
+        let mut nodes = self.nodes.clone();
+        let is_down = nodes.wait_for(|nodes| nodes.up.iter().all(|place| place.node != node)).await.is_ok();
+        if !is_down {
+            std::future::pending::<()>().await;
+        }
     }
 
     /// The files of each node that answers, with the sizes of their plain text. Uploads in progress are included.

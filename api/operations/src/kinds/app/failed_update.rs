@@ -10,15 +10,11 @@
 use std::{sync::Arc, time::Duration};
 
 use scp_api_core::{call::Call, run::Run, shared::Server};
-use scp_backend::{
-    Consistency,
-    requests::{GetDatabaseActivity, GetUnchangedSince, QUICK},
-};
+use scp_backend::requests::{GetDatabaseActivity, GetUnchangedSince, QUICK};
 use scp_client::{problem::Code, v1::Problem};
 use scp_model::{
     Actor, Command, Kind, Name, ResourceId, ResourceKey, Subject, Text, Timestamp,
     app::update::{AppUpdate, AppUpdatePhase},
-    database::MemberPhase,
     operation::{OperationUpdate, Work, Workflow},
     volume::snapshot::VolumeSnapshot,
 };
@@ -28,10 +24,10 @@ use tokio::time::{sleep, timeout};
 use super::{
     point::{Plan, refused},
     rollback::{AppRollbackSteps, WAIT_S, await_revert, begin_revert, wait},
+    stand_ins::Restored,
 };
 use crate::{Prefer, Steps, admission::revert::have_not_failed, restore::data::renew, texts, workflow};
 
-const PRIMARIES_POLL: Duration = Duration::from_millis(100);
 /// How long the sessions of a stopped release may take to end. A statement that outlives its client can still commit.
 const SESSIONS_END_WITHIN: Duration = Duration::from_secs(3);
 const SESSIONS_POLL: Duration = Duration::from_millis(100);
@@ -99,12 +95,6 @@ async fn size_mib(run: &Run, database: ResourceId) -> Option<u64> {
     Some(activity.map_or(spec.resources.disk_mib, |activity| activity.used_mib))
 }
 
-fn has_primary(state: &State, database: ResourceId) -> bool {
-    let status = state.storage.databases.get(&database);
-    let primary = status.and_then(|status| status.members.get(&status.primary?));
-    primary.is_some_and(|primary| primary.phase == MemberPhase::Serving)
-}
-
 fn takes_too_long(name: &Name) -> Problem {
     Problem::new(Code::WrongState, texts::return_takes_too_long(name))
 }
@@ -117,6 +107,7 @@ impl Plan {
         let overdue = refused(name, "is stopped, but still has an instance or a task");
         wait(run, WAIT_S, &move |state| !state.is_at_work(app), overdue).await?;
         self.skip_unchanged_databases(run).await?;
+        self.skip_deleted_stand_ins(run);
 
         // Once it is published, an earlier attempt may have returned the files.
         if !run.record().is_some_and(|record| record.is_published) {
@@ -135,7 +126,7 @@ impl Plan {
     }
 
     /// Restores each database on one server. A failure leaves the application's data as it is.
-    async fn restore_primaries(&self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
+    async fn restore_primaries(&mut self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
         self.check_writers(run, &work.name)?;
         if let Some(switch) = self.pending_switch(&run.call.state) {
             run.call
@@ -145,45 +136,28 @@ impl Plan {
         }
 
         let patience = self.patience(run).await;
-        let restored = async {
-            self.create_databases(run, work).await?;
-            // Only the wait for the complete databases notices a refused restore.
-            tokio::select! {
-                outcome = self.await_databases(run, work) => outcome,
-                outcome = self.await_primaries(run) => outcome,
-            }
-        };
+        let restored = self.restore_stand_ins(run, work, Restored::Primaries);
         timeout(patience, restored).await.map_err(|_| takes_too_long(&work.name))??;
 
         renew(run).await?;
         self.check_writers(run, &work.name)
     }
 
-    async fn await_primaries(&self, run: &Run) -> Result<(), Problem> {
-        loop {
-            let state = run.call.cluster().read(Consistency::Stale).await?.state;
-            if self.databases.iter().all(|(_, stand_in)| has_primary(&state, *stand_in)) {
-                return Ok(());
-            }
-            sleep(PRIMARIES_POLL).await;
-        }
-    }
-
     /// Puts the restored databases in place, once each has the replica that its commits need.
-    async fn switch_databases(&self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
-        let Some(switch) = self.pending_switch(&run.call.state) else {
+    async fn switch_databases(&mut self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
+        if self.pending_switch(&run.call.state).is_none() {
             return self.returning_update(run, &work.name).map(drop);
-        };
+        }
 
         let patience = self.patience(run).await;
-        let completed = timeout(patience, self.complete_databases(run, work)).await;
+        let completed = timeout(patience, self.restore_stand_ins(run, work, Restored::Replicas)).await;
         completed.map_err(|_| takes_too_long(&work.name))??;
 
         // If others may have written to the returned files, those stay, and the databases have to follow.
         if self.has_private_files(self.returning_update(run, &work.name)?) {
             self.check_writers(run, &work.name)?;
         }
-        run.commit(Command::SwitchData(Box::new(switch))).await
+        run.commit(Command::SwitchData(Box::new(self.switch()))).await
     }
 
     /// Gives the share the failed release's files again, because the databases have not returned.

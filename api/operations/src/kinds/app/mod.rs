@@ -6,3 +6,4 @@ pub mod point;
 pub(crate) mod push;
 pub(crate) mod rehearsal;
 pub mod rollback;
+mod stand_ins;

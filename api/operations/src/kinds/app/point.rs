@@ -218,7 +218,7 @@ impl Plan {
         texts::returns_to_restore_point(app, &self.release, &Time(self.at))
     }
 
-    fn switch(&self) -> SwitchData {
+    pub(super) fn switch(&self) -> SwitchData {
         let replacement = |&(id, with): &(ResourceId, ResourceId)| Replacement {
             present: ResourceKey { kind: Kind::Database, id },
             with,

@@ -240,8 +240,10 @@ impl Plan {
         }
 
         for &(_, id) in &self.databases {
-            let key = ResourceKey { kind: Kind::Database, id };
-            run.commit(Command::DeleteResource(DeleteResource { key })).await?;
+            if run.call.state.spec_of::<Database>(id).is_some() {
+                let key = ResourceKey { kind: Kind::Database, id };
+                run.commit(Command::DeleteResource(DeleteResource { key })).await?;
+            }
         }
 
         Ok(())

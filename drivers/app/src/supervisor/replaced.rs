@@ -6,7 +6,7 @@ use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -42,16 +42,21 @@ pub(super) fn watch(instance: &Arc<Instance>, files: &Filesystem) {
         && spec.member().is_none()
         && let Ok(share) = spec.share_dir(persistence.share)
     {
-        tokio::spawn(keep_counting(files.package.clone(), share, instance.paths.replaced_files()));
+        tokio::spawn(keep_counting(instance.clone(), files.package.clone(), share));
     }
 }
 
-async fn keep_counting(package: PathBuf, share: PathBuf, result: PathBuf) {
+async fn keep_counting(instance: Arc<Instance>, package: PathBuf, share: PathBuf) {
+    let result = instance.paths.replaced_files();
     let mut pause = PAUSE_MIN;
     let mut reported = 0;
     loop {
         sleep(pause).await;
         next_second().await;
+        // Visitors wait for a start, and a count would compete with it for a share that has nothing cached yet.
+        if instance.is_starting.load(Relaxed) {
+            continue;
+        }
 
         let started = Instant::now();
         let package = package.clone();

@@ -13,7 +13,7 @@
 #   visits          a line for each request of the scene: time, status, edition, Retry-After
 #   acknowledged    the writes that it has confirmed
 #   push.log        the output of the last push
-#   failed-at       when the last update that has returned failed
+#   failed-at       when the last update that has returned failed, or its server lost power
 
 PATIENCE_S=300
 STEPS=$(realpath "${BASH_SOURCE[0]}")
@@ -192,7 +192,7 @@ returns() {
         '$1 > since && $2 ~ /^2/ && $3 == live { printf "%.1f", $1 - since; exit }' visits)"
 }
 
-# The steps of the last return, in seconds since the failure. They are read afterwards, because polls would slow it down.
+# The steps of the last return, in seconds since the failure or the power cut. They are read afterwards, because polls would slow it down.
 timeline() {
     local at step
     return_steps | while read -r at step; do echo "$(date -d "$at" +%s.%N) $step"; done | sort -n |
@@ -201,7 +201,7 @@ timeline() {
 
 # Prints lines of a time and a step, also of earlier ones.
 return_steps() {
-    local server logged='a restore proceeds|a member has copied|a full backup is stored|carried out op=ensure (web|head)'
+    local server logged='a restore proceeds|a member has copied|a full backup is stored|carried out op=ensure (stage|release|web|head)'
     json operation list | jq -r '.[] | select(.kind == "app_rollback")
         | "\(.started_at) the return starts", "\(.ended_at // empty) the return has ended"'
     json db show "$(<app)" | jq -r '.members[] | "\(.since) \(.node.name): the member is \(.phase)"'
@@ -309,7 +309,7 @@ is_redundant() {
 
 # await_step STEP: prints the application's server as soon as the update is in that step.
 await_step() {
-    local end=$((SECONDS + PATIENCE_S))
+    local end=$((SECONDS + PUSH_S))
     until "is_in_$1" &>/dev/null; do
         if [ -e push.status ] || ((SECONDS > end)); then cat push.log >&2 && fail "the step $1 was not seen"; fi
         # The servers answer at a higher priority than the application, so frequent requests would hold the update up.
@@ -330,6 +330,7 @@ is_in_return() { holds '.failed_update.data == "returning"'; }
 # The server is still off. A good release may go live or fail.
 after_cut() {
     local cut_at=$SECONDS
+    echo "$EPOCHREALTIME" >failed-at
     await_push || true
     eventually holds '.next_release == null and .failed_update.data != "returning"' || cat edition >>repairs
     if holds ".release > $(<last-release)"; then
@@ -337,6 +338,7 @@ after_cut() {
     fi
     await_recovery
     figure "power_$1_recovery_s" $((SECONDS - cut_at))
+    timeline >&2 || echo "the timeline is incomplete" >&2
     audit
 }
 

@@ -111,6 +111,41 @@ pull() {
     done
 }
 
+# is_silent NAME: whether that image's mirror has given no answer in 8 seconds. skopeo would wait for over a minute.
+# The result holds for the build's other images. A cache may need longer for a manifest, so only the first request counts.
+is_silent() {
+    ! grep -qsxF "${1%%/*}" /tmp/silent-mirrors || return 0
+
+    probe_status=0
+    timeout 8 skopeo --debug inspect --raw --authfile /tmp/login.json --cert-dir /tmp/certificates "docker://$1" \
+        >/dev/null 2>/tmp/mirror-probe || probe_status=$?
+    [ $probe_status = 124 ] && ! grep -q 'Ping .* status' /tmp/mirror-probe && echo "${1%%/*}" >>/tmp/silent-mirrors
+}
+
+# pull_with_mirror NAME: pulls the image from its mirror, where it has that name, or else from its own registry.
+pull_with_mirror() {
+    if ! is_silent "$1"; then
+        ! pull "$1" || return 0
+        echo "The mirror has failed, so the image's own registry is tried"
+        [ ! -e /tmp/pull-errors ] || mv /tmp/pull-errors /tmp/mirror-errors
+        pull "$image"
+        return
+    fi
+
+    echo "The mirror does not answer, so the image's own registry is tried"
+    ! pull "$image" || return 0
+
+    # The mirror may only be slow. If not, skopeo's message has the address that cannot be reached.
+    mv /tmp/pull-errors /tmp/registry-errors
+    if pull "$1"; then
+        rm /tmp/silent-mirrors
+        return 0
+    fi
+    mv /tmp/pull-errors /tmp/mirror-errors
+    mv /tmp/registry-errors /tmp/pull-errors
+    return 1
+}
+
 # Leaves only the image's own blobs in the current directory, as regular files.
 settle_blobs() {
     reused=0
@@ -132,11 +167,9 @@ find -L /tmp/layers -type f -exec ln -sf -t blobs/sha256 {} +
 
 mirrored=$(name_at_mirror)
 rm -f /tmp/mirror-errors
-if [ -z "$mirrored" ] || ! pull "$mirrored"; then
-    if [ -n "$mirrored" ]; then
-        echo "The mirror has failed, so the image's own registry is tried"
-        [ ! -e /tmp/pull-errors ] || mv /tmp/pull-errors /tmp/mirror-errors
-    fi
+if [ -n "$mirrored" ]; then
+    pull_with_mirror "$mirrored" || exit
+else
     pull "$image" || exit
 fi
 

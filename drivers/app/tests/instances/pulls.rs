@@ -30,6 +30,7 @@ crate::tests!(
     a_rate_limit_is_explained,
     a_pull_reuses_the_layers_of_the_live_release,
     a_pull_tries_the_mirror_first,
+    a_pull_does_not_wait_for_a_silent_mirror,
     a_build_pulls_the_images_of_services
 );
 
@@ -256,6 +257,21 @@ async fn a_pull_tries_the_mirror_first() {
         assert_eq!(registry.layer_requests(mirror), 1);
     }
     assert_eq!(registry.layer_requests("503-0"), 1);
+}
+
+async fn a_pull_does_not_wait_for_a_silent_mirror() {
+    let node = Node::new();
+    let registry = Registry::start_faulty(&node).await;
+    let app = registry.app(&node, &format!("{}/503-0:1", registry.host));
+    let _silent = std::net::TcpListener::bind("0.0.0.0:5001").unwrap();
+
+    let images = [(registry.host.clone(), format!("https://{GATEWAY}:5001"))].into();
+    let pull = node.another(&app, Work::Build(Registries { images, ..Registries::default() }));
+    let pull = start_build(&node, pull).await;
+    built(&node, &app, &pull).await;
+
+    let log = node.log(&pull);
+    assert!(log.contains("The mirror does not answer") && !log.contains("retrying"), "{log}");
 }
 
 async fn a_build_pulls_the_images_of_services() {

@@ -327,6 +327,7 @@ impl Adapter<'_> {
         if state.project_of(subject) == Some(self.request.project) {
             record.class = state.residency.data_classes.get(&subject).copied();
         }
+        super::class::follow_successors(state, self.request.home(), record);
         if self.request.purpose == Purpose::Return && state.trashed(subject).is_some() {
             self.say(texts::trash_has_as_was_at(&title).colon(&"scpctl trash list"));
         }

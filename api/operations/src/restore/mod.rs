@@ -14,6 +14,7 @@
 //! A lost object that has been filled keeps its data after a failure.
 
 mod adapt;
+mod class;
 mod create;
 pub mod data;
 mod fill;

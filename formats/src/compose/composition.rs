@@ -148,6 +148,10 @@ impl Prepared {
         project.replace_helpers(folder, before);
         let contents = |source: &str| host::contents(self.folder.as_deref(), source);
         let mut record = project.replace_host_folders(&contents, before);
+        if before.is_none() {
+            project.report_empty_secrets();
+            project.report_unknown_hosts();
+        }
         let databases = project.replace_databases(options, before, folder, lookups);
         project.fit_memory(self.stated.memory_mib, before);
         if before.is_none() {
@@ -261,12 +265,15 @@ impl Project {
     fn check_mounted(&mut self, package: &Package) {
         let tree = package.tree();
         for service in self.services.values() {
-            for mount in
-                service.spec.mounts.values().filter(|mount| mount.kind == PACKAGE && !mount.source.is_empty())
+            let mounts = service.spec.mounts.iter();
+            for (target, mount) in
+                mounts.filter(|(_, mount)| mount.kind == PACKAGE && !mount.source.is_empty())
             {
                 let place = &service.place;
                 let source = &mount.source;
                 let is_missing = !tree.entries.contains_key(source);
+                let is_needed =
+                    mount.read_only || !path::extension(source).is_empty() || host::expects_files(target);
                 let missing = texts::not_among_pushed_files_starts(&source);
                 if tree.resolve(source).as_ref() != Ok(source) {
                     self.report.refuse(
@@ -274,7 +281,7 @@ impl Project {
                         texts::leads_through_symbolic_link(&source),
                         texts::mount_link_target(),
                     );
-                } else if is_missing && (mount.read_only || !path::extension(source).is_empty()) {
+                } else if is_missing && is_needed {
                     self.report.risk(
                         Risk::MissingFiles,
                         place,

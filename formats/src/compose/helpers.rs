@@ -17,16 +17,24 @@ use super::{
 use crate::{detect::index::pattern, path, texts};
 
 /// Images that update, restart or show containers, or get certificates for a proxy.
-const CARETAKERS: [&str; 8] = [
+const CARETAKERS: [&str; 13] = [
     "watchtower",
     "ouroboros",
     "diun",
     "autoheal",
     "docker-autoheal",
     "dozzle",
+    "wud",
+    "whats-up-docker",
+    "portainer",
+    "portainer-ce",
+    "cadvisor",
     "acme-companion",
     "letsencrypt-nginx-proxy-companion",
 ];
+/// Applications that use the socket only for an optional feature, such as a list of containers.
+const OPTIONAL_SOCKET_USERS: [&str; 4] =
+    ["/goauthentik/server", "/uptime-kuma", "/gethomepage/homepage", "/homarr"];
 /// Where nginx-proxy expects the socket. This identifies an image that is built from it.
 const NGINX_PROXY_SOCKET: &str = ":/tmp/docker.sock";
 /// The names of Traefik's entry points for visitors. Another, such as `web-internal`, is probably not for them.
@@ -68,11 +76,22 @@ fn is_settings_file(name: &str) -> bool {
     matches!(path::extension(name).as_str(), "conf" | "toml" | "yaml" | "yml")
 }
 
+/// The text of an entry of `volumes`, if that mounts Docker's socket.
+pub(super) fn docker_socket(mount: &Node) -> Option<&str> {
+    mount.text().or_else(|| mount.text_of("source")).filter(|text| text.contains("/docker.sock"))
+}
+
+/// Whether the service with these keys is known to work without Docker's socket.
+pub(super) fn is_socket_optional(keys: &Map) -> bool {
+    let image = keys.get("image").and_then(Node::text).unwrap_or_default();
+    let repository = format!("/{}", split_tag(image).0);
+    OPTIONAL_SOCKET_USERS.iter().any(|user| repository.ends_with(user))
+}
+
 /// The role of the service with these keys, or `None` if it is a part of the application.
 pub(super) fn role(keys: &Map) -> Option<Role> {
     let mounts = items(keys.get("volumes").cloned());
-    let mut stated = mounts.iter().filter_map(|mount| mount.text().or_else(|| mount.text_of("source")));
-    let socket = stated.find(|text| text.contains("/docker.sock"))?;
+    let socket = mounts.iter().find_map(docker_socket)?;
 
     let Some(image) = keys.get("image").and_then(Node::text).and_then(scalars::image) else {
         return (keys.contains_key("build") && socket.contains(NGINX_PROXY_SOCKET)).then_some(Role::Proxy);

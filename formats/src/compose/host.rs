@@ -23,10 +23,14 @@ const SYSTEM_TREES: &str = "/bin /boot /dev /lib /lib64 /proc /run /sbin /sys /u
 /// These belong to the host's system too, but an application can have a folder in them.
 const SYSTEM_DIRECTORIES: &str =
     "/ /etc /home /media /mnt /opt /root /srv /tmp /usr /var /var/lib /var/log ~";
+/// Stock images take their settings, pages or init scripts from these directories.
+const SETTINGS_TREES: &str = "/docker-entrypoint.d /etc/apache2 /etc/caddy /etc/nginx/conf.d \
+    /etc/nginx/templates /etc/prometheus /etc/traefik /usr/local/apache2 /usr/local/etc/haproxy /usr/share/nginx/html";
 /// Vendors write these for the user to replace.
 const PLACEHOLDERS: [&str; 4] = ["/path/to", "/your/path", "/my/own", "/some/path"];
 
 /// A mount whose source is a path of Docker's host.
+#[derive(Clone)]
 pub(super) struct HostMount {
     pub target: String,
     pub mount: AppServiceMount,
@@ -91,17 +95,23 @@ impl HostMount {
         let source = normalise(&self.mount.source)?;
         let is_system = SYSTEM_TREES.split_whitespace().any(|tree| path::is_within(&source, tree))
             || SYSTEM_DIRECTORIES.split_whitespace().any(|directory| directory == source);
-        (!is_system && !self.is_file()).then_some(source)
+        (!is_system && !is_file(&self.target)).then_some(source)
     }
+}
 
-    /// Whether the target's name is that of a file. Docker would mount an empty folder there, and the service would fail.
-    fn is_file(&self) -> bool {
-        let name = path::file_name(&self.target);
-        let extension = path::extension(name.trim_start_matches('.'));
-        let is_extension = extension != "d" && extension.contains(|c: char| c.is_ascii_alphabetic());
-        let is_like_caddyfile = name.starts_with(char::is_uppercase) && name.ends_with("file");
-        is_extension || is_like_caddyfile || matches!(name, ".env" | ".htaccess" | ".htpasswd")
-    }
+/// Whether a mount point's name is that of a file. Docker would mount an empty folder there, and the service would fail.
+pub(super) fn is_file(target: &str) -> bool {
+    let name = path::file_name(target);
+    let extension = path::extension(name.trim_start_matches('.'));
+    let is_extension = extension != "d" && extension.contains(|c: char| c.is_ascii_alphabetic());
+    let is_like_caddyfile = name.starts_with(char::is_uppercase) && name.ends_with("file");
+    is_extension || is_like_caddyfile || matches!(name, ".env" | ".htaccess" | ".htpasswd")
+}
+
+/// Whether a service reads what is mounted here, and does not fill it by itself.
+pub(super) fn expects_files(target: &str) -> bool {
+    is_file(target)
+        || SETTINGS_TREES.split_whitespace().chain([INIT_DIRECTORY]).any(|tree| path::is_within(target, tree))
 }
 
 impl Project {
@@ -132,7 +142,7 @@ impl Project {
             let is_written = accepted.iter().any(|(_, other, writer)| {
                 !writer.mount.read_only && (path::is_within(source, other) || path::is_within(other, source))
             });
-            if !is_written || source.starts_with("/etc/") || path::is_within(&host.target, INIT_DIRECTORY) {
+            if !is_written || source.starts_with("/etc/") || expects_files(&host.target) {
                 let message = texts::host_folder_may_need_files(source);
                 self.report.risk(
                     Risk::MissingFiles,

@@ -44,7 +44,6 @@ pub(super) const SERVICE: Table = &[
     ("dns dns_opt dns_search", Warned(texts::services_use_dns_project_network)),
     ("external_links", Refused(texts::remove_give_service_address_or)),
     ("network_mode", Refused(texts::remove_services_reach_each_other)),
-    ("volumes_from", Refused(texts::mount_same_named_volumes_in)),
     ("pre_start post_start pre_stop", Refused(texts::move_command_into_entrypoint_or)),
     (
         "privileged devices device_cgroup_rules gpus pid ipc uts userns_mode cgroup cgroup_parent runtime \

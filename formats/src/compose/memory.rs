@@ -1,4 +1,4 @@
-//! Fits a service's memory limit to the heap that it states for Java or Node.js.
+//! Fits a service's memory limit to the heap that it states for Java or Node.js, or else to its image.
 //!
 //! Docker sets no limit by default, so a file that states a heap often states no limit. Here every service has one.
 
@@ -8,15 +8,31 @@ use regex::Regex;
 use scp_client::v1;
 use scp_model::app::MEMORY_MIB;
 
-use super::{Project, Service, scalars::size_mib};
-use crate::{detect::index::pattern, texts};
+use super::{
+    Project, Service,
+    scalars::{size_mib, split_tag},
+};
+use crate::{advisor::Risk, detect::index::pattern, texts};
 
 /// The highest memory limit of a service.
 const LIMIT_MIB_MAX: u64 = 65_536;
 /// The least memory beside a heap, for code, stacks and buffers.
 const OVERHEAD_MIB_MIN: u64 = 256;
 /// Endings of the variables whose whole value is a heap's size, such as `SOLR_HEAP=2g`.
-const HEAP_VARIABLES: [&str; 5] = ["HEAP", "HEAP_SIZE", "HEAP_MAX__SIZE", "XMX", "JVM_MAXIMUM_MEMORY"];
+const HEAP_VARIABLES: [&str; 5] = ["HEAP", "HEAP_SIZE", "HEAP_MAX__SIZE", "XMX", "MAXIMUM_MEMORY"];
+/// Limits in MiB for large software, with the endings of its images' names. They are estimates.
+const LARGE_IMAGES: [(u64, &str); 3] = [
+    (1024, "keycloak goauthentik/server paperless-ngx n8n netbox superset chatwoot mastodon weblate tika"),
+    (
+        2048,
+        "elasticsearch opensearch logstash kibana graylog cassandra neo4j clickhouse-server metabase xwiki geoserver \
+         immich-server immich-machine-learning rocket.chat stirling-pdf collabora/code sharelatex openproject",
+    ),
+    (
+        4096,
+        "gitlab-ce gitlab-ee documentserver sonarqube nexus3 mssql/server clamav jira-software confluence",
+    ),
+];
 
 static JAVA_HEAP: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"(?:^|[\s\x22'=,]|-J)-(?:Xm[xs]|XX:MaxHeapSize=)([0-9]+[kKmMgG]?)\b"));
@@ -29,7 +45,19 @@ impl Project {
     pub(super) fn fit_memory(&mut self, stated_mib: Option<u64>, before: Option<&v1::App>) {
         let default_mib = stated_mib.or(before.map(|before| before.memory_mib)).unwrap_or(MEMORY_MIB);
         for (name, service) in &mut self.services {
-            let Some(heap_mib) = service.heap_mib() else { continue };
+            let Some(heap_mib) = service.heap_mib() else {
+                let is_new = before.is_none_or(|before| !before.program.services.contains_key(name));
+                if is_new
+                    && stated_mib.is_none()
+                    && service.spec.memory_mib.is_none()
+                    && let Some(limit_mib) = service.limit_of_image_mib().filter(|mib| *mib > default_mib)
+                {
+                    service.spec.memory_mib = Some(limit_mib);
+                    self.report.note(&service.place, texts::memory_follows_image(&limit_mib));
+                }
+                continue;
+            };
+
             let overhead_mib = (heap_mib / 2).max(OVERHEAD_MIB_MIN);
             let needed_mib = heap_mib.saturating_add(overhead_mib).min(LIMIT_MIB_MAX);
 
@@ -45,13 +73,26 @@ impl Project {
                 && limit_mib <= heap_mib
             {
                 let message = texts::limit_too_low_for_heap(&limit_mib, &heap_mib);
-                self.report.warn(&service.place, message, texts::raise_limit_or_reduce_heap());
+                self.report.risk(
+                    Risk::LowMemory,
+                    &service.place,
+                    message,
+                    texts::raise_limit_or_reduce_heap(),
+                );
             }
         }
     }
 }
 
 impl Service {
+    fn limit_of_image_mib(&self) -> Option<u64> {
+        let (repository, _) = split_tag(self.spec.image.as_deref()?);
+        let repository = format!("/{repository}");
+        let is_listed =
+            |names: &str| names.split_whitespace().any(|name| repository.ends_with(&format!("/{name}")));
+        LARGE_IMAGES.into_iter().find(|(_, names)| is_listed(names)).map(|(limit_mib, _)| limit_mib)
+    }
+
     /// The largest heap in the service's variables and commands.
     fn heap_mib(&self) -> Option<u64> {
         let arguments = self.spec.entrypoint.iter().chain(&self.spec.command).flatten();

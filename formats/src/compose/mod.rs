@@ -24,6 +24,7 @@ mod labels;
 mod memory;
 mod mounts;
 mod parts;
+mod peers;
 mod ports;
 mod references;
 mod report;
@@ -33,6 +34,7 @@ mod sources;
 mod upper_folder;
 mod variables;
 mod volumes;
+mod volumes_from;
 mod yaml;
 
 use std::{
@@ -104,6 +106,9 @@ pub struct Service {
     exposed: Vec<u16>,
     /// The mounts that are not yet in `spec`, because their sources are outside the project's folder.
     host_mounts: Vec<HostMount>,
+    volumes_from: Vec<Node>,
+    /// The addresses that the file gives it in Docker's networks.
+    fixed_addresses: Vec<String>,
     build: Option<build::Declared>,
     labels: labels::Labels,
     /// The names of the networks that it joins.
@@ -198,6 +203,7 @@ fn read_at(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions, home: 
     }
 
     reader.report.remaining(top, keys::TOP);
+    volumes_from::resolve(&mut services, &mut reader.report);
     service::connect(&mut services, &mut reader.report);
     let Reader { sources, report, volumes, generated, .. } = reader;
     Ok(Project { services, sources, place, report, is_staff_only: false, volumes, helpers, generated })

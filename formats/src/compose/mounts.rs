@@ -7,10 +7,10 @@ use scp_client::v1::AppServiceMount;
 use super::{
     DockerName, HostMount, Map, Node, Place, Reader,
     files::{EMPTY_FILE, FILE_KINDS},
-    keys,
+    helpers, keys,
     report::items,
 };
-use crate::{path, texts};
+use crate::{advisor::Risk, path, texts};
 
 pub(super) const VOLUME: &str = "volume";
 pub(super) const PACKAGE: &str = "package";
@@ -18,6 +18,8 @@ pub(super) const TMPFS: &str = "tmpfs";
 const BIND: &str = "bind";
 /// A path outside the project's folder, about which a later step decides.
 const HOST: &str = "host";
+/// Where a host has the certificates of the CAs that it trusts.
+const CA_PATHS: [&str; 2] = ["/etc/ssl/certs", "/etc/ssl/certs/ca-certificates.crt"];
 
 /// A mount as the Compose file declares it, preceded by its path in the container.
 type Stated = (String, AppServiceMount);
@@ -94,6 +96,11 @@ impl Reader<'_> {
             if let Some(source) = item.get_mut("source") {
                 place.line = source.place.line;
             }
+            if helpers::docker_socket(&item).is_some() && helpers::is_socket_optional(keys) {
+                self.report.risk(Risk::ServerAccess, &place, texts::socket_left_out(), "");
+                continue;
+            }
+
             let read = match item.text() {
                 Some(text) => self.short_mount(text, &place),
                 None => Some(self.long_mount(item)),
@@ -230,7 +237,12 @@ impl Reader<'_> {
             report.note(place, texts::ignored_because(&texts::sandbox_has_random_devices()));
             return None;
         }
-        if kind == TMPFS && (is_run || target == "/dev/shm") {
+        if kind == BIND && mount.read_only && source == target && CA_PATHS.contains(&target) {
+            report.warn(place, texts::ignored_because(&texts::service_trusts_own_cas()), "");
+            return None;
+        }
+        let is_shared_memory = target == "/dev/shm" && (kind == TMPFS || source == target);
+        if is_shared_memory || kind == TMPFS && is_run {
             report.note(place, texts::ignored_because_temporary_in_every(&target));
             return None;
         }

@@ -10,9 +10,9 @@ use crate::{advisor::Risk, texts};
 
 /// Ports of TLS, mail, databases, queues and other protocols that are not plain HTTP, so the router cannot
 /// forward to them.
-pub(super) const NOT_HTTP: [u16; 28] = [
-    21, 22, 25, 53, 110, 143, 162, 389, 443, 465, 514, 587, 636, 993, 995, 1025, 1433, 1883, 2222, 3306,
-    4433, 5432, 5672, 6379, 8443, 9443, 11211, 27017,
+pub(super) const NOT_HTTP: [u16; 35] = [
+    21, 22, 25, 53, 110, 143, 162, 389, 443, 465, 514, 587, 636, 993, 995, 1025, 1389, 1433, 1521, 1636,
+    1883, 2222, 3306, 3389, 4433, 5222, 5432, 5672, 5900, 6379, 8443, 9042, 9443, 11211, 27017,
 ];
 /// Ports of search engines, and of the consoles of mail catchers and queues. These often have no login, so
 /// only `--web` routes to them.

@@ -31,6 +31,8 @@ const CAPABILITIES: [&str; 10] = [
     "NET_BIND_SERVICE",
     "SYS_CHROOT",
 ];
+/// Without these, a program runs at the normal priority, writes no audit records, and reads all files by `DAC_OVERRIDE`.
+const DISPENSABLE_CAPABILITIES: [&str; 3] = ["SYS_NICE", "AUDIT_WRITE", "DAC_READ_SEARCH"];
 
 impl Reader<'_> {
     pub(super) fn service(&mut self, name: &str, place: Place, mut keys: Map) -> Service {
@@ -59,6 +61,11 @@ impl Reader<'_> {
 
         let network_name = |key: &str| self.networks.get(key).cloned().unwrap_or_else(|| key.to_owned());
         let network_names = joined(&networks).map(network_name).collect();
+        let fixed_addresses = networks
+            .values()
+            .filter_map(|network| network.text_of("ipv4_address"))
+            .map(str::to_owned)
+            .collect();
         let aliases = self.aliases(name, &mut keys, networks);
         let labels = self.labels(&mut keys);
         let build = self.declared_build(&mut keys);
@@ -67,6 +74,12 @@ impl Reader<'_> {
         let image = keys.remove("image").filter(|image| !image.is_off());
         if image.is_none() && build.is_none() && !self.incomplete.contains(name) {
             report.refuse(&place, texts::service_has_no_image(), texts::add_image_registry_name_tag());
+        }
+
+        // With `build`, that key has been read already.
+        if let Some(policy) = keys.get("pull_policy").filter(|policy| policy.text() == Some("never")) {
+            let remedy = texts::add_image_registry_name_tag();
+            report.risk(Risk::UnbuiltImage, &policy.place, texts::image_may_be_local(), remedy);
         }
 
         let spec = AppService {
@@ -95,6 +108,8 @@ impl Reader<'_> {
             ports,
             exposed,
             host_mounts,
+            volumes_from: items(keys.remove("volumes_from")),
+            fixed_addresses,
             build,
             labels,
             networks: network_names,
@@ -226,8 +241,7 @@ fn check_capabilities(node: Option<Node>, report: &mut Report) {
     for item in items(node) {
         let name = item.text().unwrap_or_default().to_uppercase();
         let capability = name.trim_start_matches("CAP_");
-        // Without this capability, a program runs at the normal priority.
-        if capability == "SYS_NICE" {
+        if DISPENSABLE_CAPABILITIES.contains(&capability) {
             report.warn(&item.place, texts::ignored_because(&texts::no_sandbox_has_capability(&name)), "");
         } else if !CAPABILITIES.contains(&capability) {
             report.refuse(
@@ -360,9 +374,11 @@ fn stop_grace_s(node: Option<Node>, report: &mut Report) -> Option<u32> {
 fn resources(keys: &mut Map, report: &mut Report) -> Option<u64> {
     let mut deploy = report.map(keys.remove("deploy"));
     for count in [keys.remove("scale"), deploy.remove("replicas")].into_iter().flatten() {
-        if count.text() != Some("1") {
-            let remedy = texts::remove_key_turn_service_off();
-            report.refuse(&count.place, texts::each_service_runs_exactly_once(), remedy);
+        let once = texts::each_service_runs_exactly_once();
+        match count.text().and_then(|text| text.parse::<u32>().ok()) {
+            Some(1) => {}
+            Some(2..) => report.warn(&count.place, texts::ignored_because(&once), ""),
+            Some(0) | None => report.refuse(&count.place, once, texts::remove_key_turn_service_off()),
         }
     }
 

@@ -60,6 +60,8 @@ scp_model::catalogue! {
     remove_give_service_address_or() = "Remove it, and give the service an address or a name in DNS";
     remove_services_reach_each_other() = "Remove it: services reach each other by name";
     mount_same_named_volumes_in() = "Mount the same named volumes in both services";
+    gets_only_stated_volumes(name) = "it gets the mounts that the file states for {name}, but no volume that only the image declares";
+    volumes_cannot_be_shared() = "it must name a service that states its own mounts, without anonymous volumes";
     move_command_into_entrypoint_or() = "Move the command into the entrypoint, or into a service of its own";
     each_release_restarts_all_services() = "each release restarts all services";
     remove_put_file_values_in() = "Remove it, and put the file's values in single quotes";
@@ -110,11 +112,13 @@ scp_model::catalogue! {
     has_no_file_in_compose(name) = "{name} has no file in the Compose file's folder";
     sandbox_has_random_devices() = "each service has /dev/random and /dev/urandom, and neither blocks";
     each_service_has_time_zone() = "each service has the application's time zone";
+    service_trusts_own_cas() = "a service trusts the CAs of its image and of the city";
     ignored_because_temporary_in_every(target) = "{target} is ignored, because it is temporary in every sandbox";
     nothing_can_be_mounted_at(target) = "nothing can be mounted at {target}";
     volume_not_declared(source) = "the volume {source} is not declared";
     add_top_level_key_volumes() = "Add it to the top-level key volumes, or start a folder's path with ./";
     socket_server(source) = "{source} is a socket of the server";
+    socket_left_out() = "Docker's socket is left out, so the service runs without the features that show or start containers";
     remove_mount_or_service_city() = "Remove the mount or its service: the city routes requests and restarts services itself";
     outside_compose_file_folder(source) = "{source} is outside the Compose file's folder";
     use_named_volume_for_data() = "Use a named volume for data. Copy other files into the folder, and write ./NAME";
@@ -169,6 +173,7 @@ scp_model::catalogue! {
     gateway_ignored(name) = "{name} is ignored, because no service reaches its server";
     any_on_failure_or_none() = "any, on-failure or none";
     service_has_no_image() = "the service has no image";
+    image_may_be_local() = "the image may exist only on Docker's host, but a push pulls it";
     add_image_registry_name_tag() = "Add `image: REGISTRY/NAME:TAG`";
     name_tag_or_registry_name() = "NAME:TAG or REGISTRY/NAME:TAG, and set the variables in it";
     name_address_with_fixed_ip() = "NAME=ADDRESS with a fixed IP address; no service reaches its server, as host-gateway asks";
@@ -183,6 +188,7 @@ scp_model::catalogue! {
     each_service_runs_exactly_once() = "each service runs exactly once";
     size_from_m_g() = "a size from 32m to 64g";
     memory_follows_heap(limit, heap) = "it gets {limit} MiB of memory, because it states a heap of {heap} MiB";
+    memory_follows_image(limit) = "it gets {limit} MiB of memory, because its image usually needs more than the default";
     limit_too_low_for_heap(limit, heap) = "its memory limit of {limit} MiB is too low for its heap of {heap} MiB, so it may be killed";
     raise_limit_or_reduce_heap() = "Raise the limit in the Compose file, or reduce the heap";
     host_name_leads_only(alias, owner) = "its host name {alias} leads only to {owner}";
@@ -193,10 +199,15 @@ scp_model::catalogue! {
     remove_one_from_depends_on() = "Remove one from depends_on or links";
 
     variable_has_no_value(name) = "the variable {name} has no value";
+    give_service_value() = "Give it one in the service's environment or env_file";
     variable_has_placeholder(name) = "the variable {name} still has a placeholder in angle brackets";
+    variable_has_example(name) = "the variable {name} still has an example as its value";
     replace_placeholder_with_value() = "Replace it with your own value";
     variable_names_localhost(name) = "the variable {name} has a URL at localhost, where no browser reaches the application";
     write_url_if_browsers_use_it() = "If it is meant for browsers, write the application's URL there";
+    variable_names_docker_host(name) = "the variable {name} leads to Docker's host, which no service reaches";
+    variable_names_unknown_host(name) = "the variable {name} has a host name or address that leads to no service of this file";
+    name_reachable_host() = "If the application needs that host, write the name of a service of this file, or a full name in DNS";
     set_in_env_or_with() = "Set it in .env, or with --var NAME=VALUE";
     or_or_for_dollar_sign(plain, other) = "${plain} or ${other}, or $$ for a dollar sign";
     name_in_value_not_set() = "the $NAME in this value is not set, and is left out";

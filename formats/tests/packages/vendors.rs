@@ -17,6 +17,49 @@ fn what_a_service_can_do_without_is_accepted() {
         ("put p/compose.yaml 'services: {web: {build: ..}}'", "error & is outside & include:"),
         ("web 'volumes: [/dev/urandom:/dev/random:ro]'", "neither blocks & !error"),
         ("web 'volumes: [/dev/hwrng:/dev/random]'", "error & nothing can be mounted"),
+        ("web 'cap_add: [AUDIT_WRITE, DAC_READ_SEARCH]'", "cap_add: ignored & !error"),
+        ("web 'volumes: [/dev/shm:/dev/shm]'", "temporary in every sandbox & !error"),
+        ("web 'volumes: [/etc/ssl/certs:/etc/ssl/certs:ro]'", "trusts the CAs & !error"),
+        ("web 'volumes: [/etc/ssl/private:/etc/ssl/private:ro]'", "error & is outside"),
+        ("web 'deploy: {replicas: 2}'", "runs exactly once & !error"),
+        ("web 'deploy: {replicas: 0}'", "error & runs exactly once"),
+        (
+            "web; db b a/uptime-kuma:2 'volumes: [/run/docker.sock:/run/docker.sock]'",
+            "socket is left out & !error",
+        ),
+        (
+            "web; db b a/portainer-ce 'volumes: [/run/docker.sock:/run/docker.sock]'",
+            "only assists Docker & !error",
+        ),
+    ];
+    check(&rows, last_push);
+}
+
+#[test]
+fn volumes_from_shares_only_what_the_file_states() {
+    let rows = [
+        (
+            "web 'volumes: [./d:/d]'; db b x 'volumes_from: [web]'",
+            "web:service_started & states for web & !error",
+        ),
+        (
+            r#"web 'volumes: [../d:/d]'; db b x 'volumes_from: ["web:ro"]'"#,
+            "read_only:true & source:host-d & !error",
+        ),
+        ("web 'volumes: [/d]'; db b x 'volumes_from: [web]'", "error & anonymous"),
+        ("web; db b x 'volumes_from: [web]'", "error & its own mounts"),
+        (r#"web 'volumes_from: ["container:other"]'"#, "error & :5: volumes_from"),
+    ];
+    check(&rows, last_push);
+}
+
+#[test]
+fn a_new_service_of_a_large_image_gets_more_memory() {
+    let rows = [
+        ("web; db b keycloak/keycloak:26", "memory_mib:1024 & usually needs more"),
+        ("web; db b keycloak/keycloak:26 'mem_limit: 600m'", "memory_mib:600 & !usually needs more"),
+        ("web; db b a/not-keycloak", "http_port:80 & !usually needs more"),
+        ("web; db b x => web; db b keycloak/keycloak:26", "http_port:80 & !usually needs more"),
     ];
     check(&rows, last_push);
 }
@@ -224,6 +267,42 @@ fn what_cannot_work_has_no_low_risk() {
         ("web 'ports: [80], environment: [FROM=<desk@town.example>]'", "Low"),
         ("web 'ports: [80], environment: [BASE_URL=http://localhost/]'", "Medium & example values"),
         ("web 'ports: [80], environment: [INTERNAL_URL=http://localhost/]'", "Low"),
+        ("web 'ports: [80], environment: [APP_URL=https://desk.example.com]'", "Medium & example values"),
+        ("web 'ports: [80], environment: [DESK_DOMAIN=localhost]'", "Medium & example values"),
+        (
+            "web 'ports: [80], environment: [SMTP_DOMAIN=example.com, APP_URL=https://desk.town.example]'",
+            "Low",
+        ),
+        ("web 'ports: [80], environment: [TOKEN=CHANGE_ME]'", "Medium & example values"),
+        ("web 'ports: [80], environment: [APP_KEY=]'", "Medium & not set"),
+        ("web 'ports: [80]}, db: {image: postgres'", "Medium & not set"),
+        (
+            "web 'ports: [80]}, db: {image: mysql, environment: [MYSQL_USER=u, MYSQL_ROOT_PASSWORD=a]'",
+            "Medium & not set",
+        ),
+        (
+            "web 'ports: [80], environment: [DB_HOST=db]}, db: {image: postgres, environment: [POSTGRES_PASSWORD=a]'",
+            "Low",
+        ),
+        ("web 'ports: [80], environment: [DB_HOST=db]'", "Medium & hosts that the file lacks"),
+        (
+            "web 'ports: [80], environment: [A=redis://u:p@cache:6379/0]'",
+            "Medium & hosts that the file lacks",
+        ),
+        (
+            "web 'ports: [80], environment: [A=http://web:80, B=queue://default, DB_HOST=db.town.example]'",
+            "Low",
+        ),
+        ("web 'ports: [80], environment: [A=host.docker.internal:5432]'", "Medium & Docker's host"),
+        (
+            "web 'ports: [80], environment: [A=10.5.0.2]}, b: {image: b, networks: {default: {ipv4_address: 10.5.0.2}}'",
+            "Medium & hosts that the file lacks",
+        ),
+        ("web 'ports: [80], volumes: [./conf:/etc/nginx/conf.d]'", "Medium & missing files"),
+        ("web 'ports: [80], volumes: [./Caddyfile:/srv/Caddyfile]'", "Medium & missing files"),
+        ("web 'ports: [80], pull_policy: never'", "Medium & an image"),
+        ("web 'ports: [80], command: java -Xmx1g, mem_limit: 512m'", "Medium & too little memory"),
+        ("web 'ports: [3389]'", "Medium & no port"),
     ];
     check(&rows, risks);
 }

@@ -45,11 +45,11 @@ pub(crate) fn title(state: &State, subject: Subject, names: Names) -> String {
 }
 
 /// One target, as one caller sees it.
-struct TargetView<'a> {
+pub(super) struct TargetView<'a> {
     state: &'a State,
     name: &'a Name,
     target: &'a BackupTarget,
-    items: Vec<ItemStanding>,
+    pub(super) items: Vec<ItemStanding>,
     names: Naming<'a>,
     now: Timestamp,
 }
@@ -61,8 +61,7 @@ pub(crate) fn target(
     names: Names,
     now: Timestamp,
 ) -> v1::BackupTarget {
-    let names = Naming::plain(names);
-    let view = TargetView { state, name, target, items: state.backup_standings(name, now), names, now };
+    let view = TargetView::new(state, name, target, Naming::plain(names), now);
     let settings = &target.settings;
     let mut warnings = Warnings::default();
     view.warn(&mut warnings);
@@ -91,7 +90,7 @@ pub(crate) fn target(
         country: settings.country.map(|country| country.to_string()),
         classes: settings.classes.iter().map(ToString::to_string).collect(),
         every_s: settings.every_s,
-        next_run_at: settings.scheduled_turn(now).plus_ms(settings.every_ms()).into(),
+        next_run_at: target.timetable().scheduled_turn(now).plus_ms(settings.every_ms()).into(),
         keep: settings.retention.to_string(),
         read_percent: settings.read_percent,
         paused: settings.is_paused,
@@ -128,7 +127,17 @@ fn protection(protection: &TargetProtection) -> (v1::BackupProtection, String) {
     }
 }
 
-impl TargetView<'_> {
+impl<'a> TargetView<'a> {
+    pub(super) fn new(
+        state: &'a State,
+        name: &'a Name,
+        target: &'a BackupTarget,
+        names: Naming<'a>,
+        now: Timestamp,
+    ) -> Self {
+        Self { state, name, target, items: state.backup_standings(name, now), names, now }
+    }
+
     /// Returns the number of repositories with deletions in progress, and what else would be lost by removing
     /// the target.
     fn removal(&self) -> (u64, Vec<String>) {
@@ -211,7 +220,7 @@ impl TargetView<'_> {
         Some(message.english())
     }
 
-    fn run(&self) -> v1::BackupTargetRun {
+    pub(super) fn run(&self) -> v1::BackupTargetRun {
         let count = |counts: fn(&ItemStanding) -> bool| {
             self.items.iter().filter(|standing| counts(standing)).count() as u64
         };
@@ -420,7 +429,7 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Naming<'_>, out: &mut W
     }
 
     for (name, target) in targets {
-        TargetView { state, name, target, items: state.backup_standings(name, now), names, now }.warn(out);
+        TargetView::new(state, name, target, names, now).warn(out);
     }
 
     let Some(first) = targets.keys().next() else { return };

@@ -27,7 +27,7 @@ pub(super) fn warn(state: &State, names: Naming<'_>, out: &mut Warnings) {
 
         let of = names.of(&volume.name, volume.id);
         let message = match known.and_then(|known| known.last) {
-            Some(last) if failure.is_some_and(|failure| last.at >= schedule.last_turn(failure.at)) => {
+            Some(last) if failure.is_some() && schedule.status(volume.id).failure.is_none() => {
                 texts::volume_backed_up_at_but(&of, &crate::v1::Time::from(last.at), &why)
             }
             Some(last) => texts::volume_has_no_backup_since(&of, &crate::v1::Time::from(last.at), &why),

@@ -36,7 +36,7 @@ pub(crate) fn vault(state: &State, partner: &Name, vault: &Vault, now: Timestamp
         left_out: left_out
             .map(|(project, why)| v1::LeftOutProject { project: project_reference(state, project), why })
             .collect(),
-        last_backup: status.last_run.as_ref().map(|backup| run(state, backup)),
+        last_backup: status.last_run,
         last_restore: vault.last_restore.as_ref().map(|restore| run(state, restore)),
     }
 }
@@ -169,12 +169,12 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
             && let Some(first) = last.failures.first()
         {
             let why = match names {
-                Names::Told => failure(state, first),
+                Names::Told => first.clone(),
                 Names::Withheld => plural(last.failed, Noun::Failure).into(),
             };
             let message = texts::backup_in_failed(&partner, &since, &why);
             let warning =
-                out.add("partner_backup_failed", message, remedy).about(partner).since(Some(last.ended_at));
+                out.add("partner_backup_failed", message, remedy).about(partner).since(Some(last.ended_at.0));
 
             // The failure is critical if the partner city has no backup target for us yet, because the
             // vault's backups from release 0.3 expire and nothing replaces them.

@@ -10,14 +10,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::target::{AttemptFailure, MINUTE_MS, SavedStatus, Timetable};
 use crate::{
     Digest, Name, NodeId, ProjectId, ResourceId, Since, Timestamp, VmId, app::LastApp,
     encryption::keys::Wrapped, vm::snapshot::SnapshotConsistency,
 };
 
-const MINUTE_MS: u64 = 60_000;
-/// Delay before a failed backup is retried.
-pub const RETRY_MS: u64 = 30 * MINUTE_MS;
 /// Maximum number of backups that a schedule may retain. Backups are not meant as a long-term archive.
 pub const KEEP_MAX: u16 = 1000;
 
@@ -77,7 +75,7 @@ pub struct BackupRun {
     pub since: Timestamp,
 }
 
-/// Backup status of one volume.
+/// The results for one volume, in the layout that release 0.4 shares. See [`BackupSchedule::status`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeBackups {
     pub last: Option<VolumeBackup>,
@@ -105,44 +103,28 @@ pub struct BackupFailure {
 }
 
 impl BackupSchedule {
-    /// The most recent time at which a backup was scheduled.
-    pub fn last_turn(&self, now: Timestamp) -> Timestamp {
-        // Offset of the first Monday after the Unix epoch, which was a Thursday.
-        const MONDAY_MS: u64 = 4 * 24 * 60 * MINUTE_MS;
-        let first = MONDAY_MS + u64::from(self.at_minute) * MINUTE_MS;
-        let whole_periods = now.0.saturating_sub(first) / self.every.ms();
-        let turn = first + whole_periods * self.every.ms();
-        Timestamp(turn).max(self.asked_at.unwrap_or_default())
+    pub fn timetable(&self) -> Timetable {
+        let requested_at = self.asked_at.unwrap_or_default();
+        Timetable { every_ms: self.every.ms(), at_minute: self.at_minute, requested_at }
     }
 
-    /// Whether a volume is to be saved now.
-    pub fn is_due(&self, volume: ResourceId, now: Timestamp) -> bool {
-        let turn = self.last_turn(now);
-        let Some(known) = self.volumes.get(&volume) else { return true };
-        let is_saved = known.last.is_some_and(|last| last.at >= turn);
-        let may_retry = |failure: &BackupFailure| failure.at < turn || now.since_ms(failure.at) >= RETRY_MS;
-        !is_saved && known.failure.as_ref().is_none_or(may_retry)
+    /// Reads a volume's results. A failure after the turn's backup is one of pruning, and is left out.
+    pub fn status(&self, volume: ResourceId) -> SavedStatus {
+        let Some(known) = self.volumes.get(&volume) else { return SavedStatus::default() };
+        let saved_at = known.last.map(|last| last.at);
+        let failure = known.failure.as_ref().and_then(|BackupFailure { at, why }| {
+            let turn = self.timetable().turn(*at);
+            (saved_at < Some(turn)).then(|| AttemptFailure::uncounted(*at, why, turn))
+        });
+
+        let attempted_at = saved_at.max(failure.as_ref().map(|failure| failure.at));
+        SavedStatus { turn: attempted_at.unwrap_or_default(), saved_at, failure, ..SavedStatus::default() }
     }
 
     /// Whether the last backup of a volume is older than the retention period.
     pub fn has_expired(&self, volume: ResourceId, now: Timestamp) -> bool {
         let last = self.volumes.get(&volume).and_then(|known| known.last);
         last.is_none_or(|last| now.since_ms(last.at) > u64::from(self.keep) * self.every.ms())
-    }
-
-    /// Whether to warn that a backup is missing: it failed, or no node has started it for a while.
-    pub fn is_overdue(&self, volume: ResourceId, covered_since: Timestamp, now: Timestamp) -> bool {
-        let known = self.volumes.get(&volume);
-        let last = known.and_then(|known| known.last).map(|last| last.at);
-        let has_failed = known.is_some_and(|known| known.failure.is_some());
-        let turn = self.last_turn(now);
-        let is_missed = last.is_none_or(|last| last < turn);
-
-        // A large volume takes long to back up, so a running backup gets two schedule periods before it is
-        // overdue.
-        let is_running = self.run.is_some_and(|run| now.since_ms(run.since) < 2 * self.every.ms());
-        let is_late = now.since_ms(turn.max(covered_since)) > RETRY_MS;
-        has_failed || (is_missed && !is_running && is_late)
     }
 }
 
@@ -208,9 +190,13 @@ mod tests {
         }
     }
 
+    fn is_due(plan: &BackupSchedule, at: u64) -> bool {
+        plan.timetable().is_due(&plan.status(VOLUME), Timestamp(0), Timestamp(at))
+    }
+
     #[test]
     fn turns_are_at_the_same_time_of_each_hour_day_or_week() {
-        let turn = |every, minute, now| schedule(every, minute).last_turn(Timestamp(now)).0;
+        let turn = |every, minute, now| schedule(every, minute).timetable().turn(Timestamp(now)).0;
         assert_eq!(turn(Every::Day, 120, MONDAY + 3 * HOUR), MONDAY + 2 * HOUR);
         assert_eq!(turn(Every::Day, 120, MONDAY + HOUR), MONDAY - DAY + 2 * HOUR);
         assert_eq!(turn(Every::Hour, 15, MONDAY + 3 * HOUR), MONDAY + 2 * HOUR + 15 * MINUTE_MS);
@@ -221,39 +207,36 @@ mod tests {
     fn a_volume_is_saved_once_a_turn_and_again_when_somebody_asks() {
         let mut plan = schedule(Every::Day, 120);
         let (turn, now) = (MONDAY + 2 * HOUR, Timestamp(MONDAY + 3 * HOUR));
-        assert!(plan.is_due(VOLUME, now), "a new one at once");
+        assert!(is_due(&plan, now.0), "a new one at once");
 
         let node = NodeId(1);
         let last = VolumeBackup { at: Timestamp(turn + 1), node, size_bytes: 1, added_bytes: 1 };
         plan.volumes.insert(VOLUME, VolumeBackups { last: Some(last), ..VolumeBackups::default() });
-        assert!(!plan.is_due(VOLUME, now));
-        assert!(plan.is_due(VOLUME, Timestamp(turn + DAY)));
+        assert!(!is_due(&plan, now.0));
+        assert!(is_due(&plan, turn + DAY));
         assert!(!plan.has_expired(VOLUME, Timestamp(turn + 1 + 7 * DAY)));
         assert!(plan.has_expired(VOLUME, Timestamp(turn + 2 + 7 * DAY)));
 
+        let is_overdue = |at| plan.timetable().is_overdue(&plan.status(VOLUME), Timestamp(0), Timestamp(at));
+        assert_eq!([turn + 36 * HOUR, turn + 37 * HOUR].map(is_overdue), [false, true]);
+
+        let failure = BackupFailure { at: now, why: "cannot prune".into() };
+        plan.volumes.entry(VOLUME).or_default().failure = Some(failure);
+        assert!(!is_due(&plan, now.0 + 2 * HOUR), "a failed pruning repeats no backup");
+
         plan.asked_at = Some(now);
-        assert!(plan.is_due(VOLUME, now));
+        assert!(is_due(&plan, now.0));
     }
 
     #[test]
-    fn a_backup_that_nobody_begins_is_missed_and_one_that_takes_hours_is_not() {
-        let mut plan = schedule(Every::Day, 120);
-        let is_overdue =
-            |plan: &BackupSchedule, at| plan.is_overdue(VOLUME, Timestamp(MONDAY), Timestamp(at));
-        assert!(!is_overdue(&plan, MONDAY + 2 * HOUR + RETRY_MS));
-        assert!(is_overdue(&plan, MONDAY + 2 * HOUR + RETRY_MS + 1));
-        plan.run = Some(BackupRun { node: NodeId(1), since: Timestamp(MONDAY + 2 * HOUR) });
-        assert!(!is_overdue(&plan, MONDAY + 20 * HOUR));
-    }
-
-    #[test]
-    fn after_a_failure_some_time_passes() {
+    fn a_schedule_retries_after_the_pauses_of_a_target() {
         let mut plan = schedule(Every::Day, 0);
-        let failure = BackupFailure { at: Timestamp(MONDAY + HOUR), why: "no room".into() };
-        let known = VolumeBackups { failure: Some(failure), ..VolumeBackups::default() };
-        plan.volumes.insert(VOLUME, known);
-        assert!(!plan.is_due(VOLUME, Timestamp(MONDAY + HOUR + RETRY_MS - 1)));
-        assert!(plan.is_due(VOLUME, Timestamp(MONDAY + HOUR + RETRY_MS)));
-        assert!(plan.is_overdue(VOLUME, Timestamp(MONDAY), Timestamp(MONDAY + HOUR)));
+        let mut at = MONDAY;
+        for pause_minutes in [2, 4, 8, 16, 32, 60, 60] {
+            let failure = BackupFailure { at: Timestamp(at), why: "no room".into() };
+            plan.volumes.entry(VOLUME).or_default().failure = Some(failure);
+            at += pause_minutes * MINUTE_MS;
+            assert_eq!([is_due(&plan, at - 1), is_due(&plan, at)], [false, true], "{pause_minutes}");
+        }
     }
 }

@@ -67,27 +67,21 @@ impl Plan<'_> {
     fn standing(&self, backup: &BackupDescription, follows: u64) -> ItemStanding {
         let Self { state, target, repository, has_worker, now } = *self;
         let item = backup.item.subject;
-        let turn = target.turn(now);
-        let every_ms = target.settings.every_ms();
+        let timetable = target.timetable();
+        let turn = timetable.turn(now);
         let status =
             repository.and_then(|repository| repository.objects.get(&item)).cloned().unwrap_or_default();
         let created_at = state.creation_time(item);
-        let has_missed = |turn: Timestamp| status.turn < turn && created_at <= turn;
 
         let mut creation_times = backup.objects().map(|object| state.creation_time(object.subject));
         let has_new_object = creation_times
             .any(|at| status.saved_at < Some(at) && now.since_ms(at) >= SETTLE_MS)
             && !state.is_untouched(item);
-        let is_pending = has_missed(turn)
-            || match &status.failure {
-                Some(failure) => failure.may_retry(now),
-                None => {
-                    has_new_object
-                        || status.due_from > 0
-                        || status.saved_index < follows
-                        || self.lacks_image(backup)
-                }
-            };
+        let is_outdated = || {
+            has_new_object || status.due_from > 0 || status.saved_index < follows || self.lacks_image(backup)
+        };
+        let is_pending =
+            timetable.is_due(&status, created_at, now) || (status.failure.is_none() && is_outdated());
 
         let damaged_at =
             repository.and_then(|repository| repository.status.damage.as_ref()).map(|(since, _)| *since);
@@ -95,13 +89,12 @@ impl Plan<'_> {
             && (now.since_ms(status.reread_at) >= REREAD_MS || Some(status.reread_at) < damaged_at);
         let mut needed = backup.parts.iter().flat_map(|part| &part.uses).chain([&item]);
         let is_ready = !needed.any(|needed| self.awaits_first_full(*needed)) && !self.awaits_rollout(backup);
-        let waits_since = status.saved_at.unwrap_or(created_at.max(target.added_at));
 
         ItemStanding {
             item,
             is_pending,
-            is_requested: has_missed(target.requested_at),
-            is_overdue: now.since_ms(waits_since) > every_ms + (every_ms / 2).clamp(HOUR_MS, DAY_MS),
+            is_requested: status.has_missed(target.requested_at, created_at),
+            is_overdue: timetable.is_overdue(&status, created_at.max(target.added_at), now),
             has_worker,
             ticket: (is_pending && is_ready).then_some(BackupTicket { turn, index: state.index, rereads }),
             status,
@@ -168,7 +161,7 @@ impl Plan<'_> {
 
         let follows = others.iter().map(|other| other.status.saved_index).fold(due_from, u64::max);
         let mut city = self.standing(&self.state.describe_backup(Subject::City, self.now)?, follows);
-        let turn = self.target.turn(self.now);
+        let turn = self.target.timetable().turn(self.now);
         let pending =
             others.iter().filter(|other| other.is_pending && other.has_worker).map(|other| &other.status);
         let awaited = pending.filter(|status| status.turn < turn || status.failure.is_none());
@@ -324,7 +317,7 @@ impl State {
             && status
                 .done_at
                 .get(&RepositoryTask::Index)
-                .is_some_and(|at| *at < target.settings.scheduled_turn(now));
+                .is_some_and(|at| *at < target.timetable().scheduled_turn(now));
         let index_every_ms = if self.awaits_revival(key) || predates_run { 0 } else { DAY_MS };
         let extends_locks = has_backups && is_locked && key.project.is_none();
         let may_check = has_backups && self.deletion_hold(&key.target).is_none();

@@ -134,7 +134,7 @@ impl State {
                 repository.status.failures.remove(&RepositoryTask::Index);
             }
             if let Some(target) = self.backups.targets.get_mut(name) {
-                target.requested_at = now.max(target.turn(now).plus_ms(1));
+                target.requested_at = now.max(target.timetable().turn(now).plus_ms(1));
             }
         }
 

@@ -135,12 +135,4 @@ impl State {
             .get(&volume)
             .is_some_and(|status| !status.replicas.is_empty() && status.fill.is_none())
     }
-
-    /// Whether a volume has no backup although it should have one.
-    pub fn lacks_backup(&self, resource: &Resource, schedule: &BackupSchedule, volume: ResourceId) -> bool {
-        let key = ResourceKey { kind: Kind::Volume, id: volume };
-        let Some(known) = self.resources.get(&key) else { return false };
-        let covered_since = resource.created_at.max(known.created_at);
-        self.is_written(volume) && schedule.is_overdue(volume, covered_since, self.time)
-    }
 }

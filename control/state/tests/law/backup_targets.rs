@@ -113,6 +113,32 @@ fn an_application_keeps_the_chain_and_the_settings_of_its_files() {
 }
 
 #[test]
+fn a_claim_keeps_other_servers_from_all_schedules_of_its_folder() {
+    let mut world = World::new();
+    must(
+        &mut world,
+        "init
+        token t1
+        admit b token=t1
+        update-node a protocol=2
+        update-node b protocol=2
+        raise-level
+        create volume archive
+        copy archive a
+        create backup_schedule nightly volume=archive
+        create backup_schedule other volume=archive",
+    );
+
+    let nodes = [world.node("a"), world.node("b")];
+    let tomorrow = world.state.time.plus_ms(24 * 3_600_000);
+    let runs = |world: &World| nodes.map(|node| world.state.schedules_to_run(node, tomorrow).count());
+    assert_eq!(runs(&world), [2, 2]);
+
+    must(&mut world, "change backup_schedule nightly volume=archive run=a");
+    assert_eq!(runs(&world), [2, 0]);
+}
+
+#[test]
 fn each_scheduled_run_lists_the_repository() {
     let mut world = city();
     must(&mut world, "target-add every=3600");

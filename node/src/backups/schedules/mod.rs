@@ -32,7 +32,7 @@ use scp_model::{
     resource::{Of, Resource, Spec},
     volume::Volume,
 };
-use scp_state::{State, backups_due::DueBackup};
+use scp_state::State;
 use scp_volume::FrozenVolume;
 
 use super::{
@@ -71,22 +71,12 @@ impl ScheduleJob {
         self.backups.proposer.me()
     }
 
-    /// Whether another server is running a schedule in this repository. Two simultaneous claims can both pass
-    /// this check; one run then waits for restic's lock.
-    fn is_used_elsewhere(&self, repository: Digest) -> bool {
-        let state = self.backups.state();
-        let sharing =
-            state.each::<BackupSchedule>().filter(|(_, schedule)| schedule.repository == repository);
-        let mut runs = sharing.filter_map(|(_, schedule)| schedule.run);
-        runs.any(|run| run.node != self.me() && is_up(&state, run.node))
-    }
-
     /// Whether the data residency rules forbid this server to handle one of the volumes that are due.
     fn is_forbidden_here(&self, resource: &Resource, schedule: &BackupSchedule) -> bool {
         let state = self.backups.state();
         let Some(here) = state.nodes.get(&self.me()) else { return false };
         let mut due = state.backups_due(resource, schedule, self.backups.now()).into_iter();
-        due.any(|due| state.forbids(Holding::VolumeBackup(due.resource.id), here, state.time).is_some())
+        due.any(|(volume, _)| state.forbids(Holding::VolumeBackup(volume.id), here, state.time).is_some())
     }
 
     async fn run(&self, id: ResourceId) {
@@ -109,14 +99,13 @@ impl ScheduleJob {
         );
 
         let in_folder = restic::watch(None, repository::inspect(&schedule.folder)).await;
-        if let Err(error) = &in_folder
-            && !self.is_used_elsewhere(schedule.repository)
-        {
+        let may_claim = self.backups.state().may_claim_folder(schedule.repository, self.me());
+        if may_claim && let Err(error) = &in_folder {
             self.fail_due(id, &error.to_string()).await;
         }
 
         let is_here = in_folder.ok().flatten().flatten() == Some(schedule.repository);
-        if !is_here || is_locked || self.is_used_elsewhere(schedule.repository) {
+        if !is_here || is_locked || !may_claim {
             // If the schedule still names this node as running it, from before a restart, clear that. It
             // would keep the other servers from running backups in the folder.
             if schedule.run.is_some_and(|run| run.node == self.me()) {
@@ -160,7 +149,7 @@ impl ScheduleJob {
         };
 
         let mut by_vm = BTreeMap::<Option<VmId>, Vec<Due>>::new();
-        for DueBackup { resource, volume } in state.backups_due(resource, schedule, now) {
+        for (resource, volume) in state.backups_due(resource, schedule, now) {
             let group = by_vm.entry(volume.vm).or_default();
             if let Some(volume) = to_save(&state, resource, volume, now) {
                 group.push(Due { volume, captured: None });
@@ -198,7 +187,7 @@ impl ScheduleJob {
         let now = self.backups.now();
         let Some((resource, schedule)) = find(&state, id) else { return };
         let due: Vec<ResourceId> =
-            state.backups_due(resource, schedule, now).iter().map(|due| due.resource.id).collect();
+            state.backups_due(resource, schedule, now).iter().map(|(volume, _)| volume.id).collect();
         self.note_failure(id, &due, failure(now, why)).await;
     }
 
@@ -346,7 +335,7 @@ impl ScheduleJob {
 
             // Detect that another node claimed the run first.
             let is_claim = schedule.run.is_some() && schedule.run != before;
-            if is_claim && before.is_some_and(|run| run.node != self.me() && is_up(&state, run.node)) {
+            if is_claim && !state.may_claim_folder(schedule.repository, self.me()) {
                 return false;
             }
 
@@ -376,10 +365,6 @@ impl ScheduleJob {
 fn find(state: &State, id: ResourceId) -> Option<(&Resource, &BackupSchedule)> {
     let resource = state.resources.get(&ResourceKey { kind: Kind::BackupSchedule, id })?;
     Some((&**resource, BackupSchedule::of(&resource.spec)?))
-}
-
-fn is_up(state: &State, node: NodeId) -> bool {
-    state.nodes.get(&node).is_some_and(|node| node.is_up())
 }
 
 fn backups_of(schedule: &mut BackupSchedule, volume: ResourceId) -> &mut VolumeBackups {

@@ -36,15 +36,13 @@ const PAUSE: Duration = Duration::from_secs(10);
 /// backups at a time.
 pub struct VaultService {
     backups: Backups,
-    /// The vaults that have no backup target yet, and for which this process has already started a run.
-    tried: BTreeSet<Name>,
     runs: BTreeMap<Name, AbortOnDropHandle<()>>,
     checks: BTreeMap<Name, AbortOnDropHandle<()>>,
 }
 
 impl VaultService {
     pub fn new(backups: Backups) -> Self {
-        Self { backups, tried: BTreeSet::new(), runs: BTreeMap::new(), checks: BTreeMap::new() }
+        Self { backups, runs: BTreeMap::new(), checks: BTreeMap::new() }
     }
 }
 
@@ -73,9 +71,7 @@ impl Service for VaultService {
             if self.runs.contains_key(partner) {
                 continue;
             }
-            // Try to add the target once in each process, then on request and whenever a backup is missed.
-            let needs_target = lacks_target(&state, partner)
-                && (self.tried.insert(partner.clone()) || vault.is_backup_due(now));
+            let needs_target = lacks_target(&state, partner) && vault.may_add_target(now);
             if needs_target || vault.restore_request.is_some() {
                 let task = tokio::spawn(Run::new(&self.backups, partner).execute());
                 self.runs.insert(partner.clone(), AbortOnDropHandle::new(task));

@@ -1,14 +1,20 @@
 //! The status of a vault's backups, which is that of its target.
 
+use scp_api_core::view::Names;
 use scp_model::{
     Name, Subject, Timestamp,
     backup::{
         target::{BackupTarget, MINUTE_MS, RepositoryKey},
-        vault::{FAILURES_MAX, Vault, VaultFailure, VaultRun},
+        vault::{FAILURES_MAX, Vault, VaultFailure},
     },
     message,
 };
 use scp_state::{State, backup_targets::ItemStanding};
+
+use crate::{
+    v1,
+    view::{backup_targets::TargetView, namesakes::Naming},
+};
 
 /// Time within which the servers probe a target after a run has started.
 const REACHED_WITHIN_MS: u64 = MINUTE_MS;
@@ -20,23 +26,25 @@ pub(super) struct Status {
     pub(super) is_overdue: bool,
     /// Everything has a backup from this time or later.
     pub(super) complete_at: Option<Timestamp>,
-    pub(super) last_run: Option<VaultRun>,
+    pub(super) last_run: Option<v1::VaultRun>,
 }
 
 impl Status {
     pub(super) fn of(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -> Self {
         let Some((name, target)) = state.target_in(partner) else {
             return Self {
-                is_running: vault.is_backup_due(now),
+                is_running: vault.may_add_target(now),
                 is_requested: vault.backup_request.is_some(),
-                is_overdue: vault.is_overdue(now),
+                // The failure to add the target is the warning.
+                is_overdue: false,
                 complete_at: vault.complete_at,
-                last_run: vault.last_backup.clone(),
+                last_run: vault.last_backup.as_ref().map(|run| super::run(state, run)),
             };
         };
 
-        let turn = target.turn(now);
-        let items = state.backup_standings(name, now);
+        let turn = target.timetable().turn(now);
+        let view = TargetView::new(state, name, target, Naming::plain(Names::Told), now);
+        let items = &view.items;
         let open: Vec<&ItemStanding> =
             items.iter().filter(|item| item.is_pending && item.status.turn < turn).collect();
         let is_unreached = !open.is_empty()
@@ -50,14 +58,16 @@ impl Status {
         };
         let advances = obstacle.is_none();
 
-        let mut failures = Vec::from_iter(obstacle.map(|why| VaultFailure { subject: None, why }));
-        failures.extend(failures_in(state, partner, name, &items, now));
+        let mut run = view.run();
+        let missing: Vec<String> = obstacle.into_iter().chain(lost(state, partner, name, now)).collect();
+        run.failed += missing.len() as u64;
+        run.failures = missing.into_iter().chain(run.failures).take(FAILURES_MAX).collect();
         Self {
             is_running: advances && !open.is_empty(),
             is_requested: advances && items.iter().any(|item| item.is_requested),
             is_overdue: items.iter().any(|item| item.is_overdue),
-            complete_at: complete_at(state, name, &items).max(vault.complete_at),
-            last_run: last_run(state, name, turn, &items, failures),
+            complete_at: complete_at(state, name, items).max(vault.complete_at),
+            last_run: last_run(state, name, turn, items, run),
         }
     }
 }
@@ -69,38 +79,14 @@ fn why_unreached(name: &Name, target: &BackupTarget) -> String {
     }
 }
 
-/// What has no intact backup from the last run: the items that failed or are lost, and the repositories that are damaged.
-fn failures_in(
-    state: &State,
-    partner: &Name,
-    target: &Name,
-    items: &[ItemStanding],
-    now: Timestamp,
-) -> Vec<VaultFailure> {
-    let mut failures = Vec::new();
-    let mut add = |subject: Subject, why: String| failures.push(VaultFailure { subject: Some(subject), why });
-    for item in items {
-        if let Some(failure) = &item.status.failure {
-            add(item.item, failure.why.clone());
-        }
-    }
-
-    // Lost images do not count. The backups of release 0.3 have none, so a city that was restored from them never gets them back.
-    for lost in state.skipped_by_backups(target, now) {
-        if !matches!(lost, Subject::Image(_)) {
-            add(
-                lost,
-                format!("it is lost. Delete it, or restore it: scpctl backup vault restore {partner} --wait"),
-            );
-        }
-    }
-
-    for key in state.repositories_of(target) {
-        if state.has_new_damage(&key) {
-            add(key.owner(), format!("its backups are damaged: scpctl backup target show {target}"));
-        }
-    }
-    failures
+/// Describes the lost objects. Images do not count: the backups of release 0.3 have none, so a city that was restored from them
+/// never gets them back.
+fn lost(state: &State, partner: &Name, target: &Name, now: Timestamp) -> Vec<String> {
+    let why = format!("it is lost. Delete it, or restore it: scpctl backup vault restore {partner} --wait");
+    let skipped = state.skipped_by_backups(target, now).into_iter();
+    let lost = skipped.filter(|subject| !matches!(subject, Subject::Image(_)));
+    lost.map(|subject| super::failure(state, &VaultFailure { subject: Some(subject), why: why.clone() }))
+        .collect()
 }
 
 fn complete_at(state: &State, target: &Name, items: &[ItemStanding]) -> Option<Timestamp> {
@@ -120,14 +106,14 @@ fn last_run(
     target: &Name,
     turn: Timestamp,
     items: &[ItemStanding],
-    mut failures: Vec<VaultFailure>,
-) -> Option<VaultRun> {
+    run: v1::BackupTargetRun,
+) -> Option<v1::VaultRun> {
     let attempts = items
         .iter()
         .filter_map(|item| item.status.saved_at.max(item.status.failure.as_ref().map(|failure| failure.at)));
     let ended_at = match attempts.max() {
         Some(at) => at,
-        None if failures.is_empty() => return None,
+        None if run.failed == 0 => return None,
         None => turn,
     };
 
@@ -140,14 +126,12 @@ fn last_run(
     let entries = repositories.flat_map(|(_, repository)| repository.catalog.values());
     let bytes: u64 = entries.filter(|entry| entry.backup.at >= turn).map(|entry| entry.added_bytes).sum();
 
-    let failed = failures.len() as u64;
-    failures.truncate(FAILURES_MAX);
-    Some(VaultRun {
-        started_at: turn.min(ended_at),
-        ended_at,
+    Some(v1::VaultRun {
+        started_at: turn.min(ended_at).into(),
+        ended_at: ended_at.into(),
         objects: saved.count() as u64,
         bytes,
-        failed,
-        failures,
+        failed: run.failed,
+        failures: run.failures,
     })
 }

@@ -12,13 +12,14 @@ mod commands;
 mod location;
 mod retention;
 mod status;
+mod timetable;
 mod url;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{catalog::*, commands::*, location::*, retention::*, status::*};
+pub use self::{catalog::*, commands::*, location::*, retention::*, status::*, timetable::*};
 use crate::{
     CityId, Country, Name, NodeId, ResourceKey, Since, Timestamp, compliance::residency::DataClass,
     message::Codes,
@@ -120,17 +121,6 @@ impl TargetSettings {
     pub fn every_ms(&self) -> u64 {
         self.every_s.max(1).saturating_mul(1000)
     }
-
-    /// The most recent scheduled backup time.
-    pub fn scheduled_turn(&self, now: Timestamp) -> Timestamp {
-        let every_ms = self.every_ms();
-        let offset_ms = u64::from(self.at_minute) * MINUTE_MS % every_ms;
-
-        // The schedule counts from a Monday. Adding one interval keeps the subtraction from underflowing.
-        let since_monday_ms = now.0 + EPOCH_AFTER_MONDAY_MS;
-        let since_turn_ms = (since_monday_ms + every_ms - offset_ms) % every_ms;
-        Timestamp(now.0.saturating_sub(since_turn_ms))
-    }
 }
 
 /// Minutes since the last Monday, 00:00 UTC.
@@ -144,8 +134,9 @@ impl BackupTarget {
         directory.map_or(self.access.rotation, |directory| directory.rotation)
     }
 
-    pub fn turn(&self, now: Timestamp) -> Timestamp {
-        self.settings.scheduled_turn(now).max(self.requested_at)
+    pub fn timetable(&self) -> Timetable {
+        let TargetSettings { at_minute, .. } = self.settings;
+        Timetable { every_ms: self.settings.every_ms(), at_minute, requested_at: self.requested_at }
     }
 
     /// Whether the node reaches the target. A full or read-only target counts, because it can be restored from.

@@ -57,7 +57,7 @@ impl RepositoryTask {
     }
 }
 
-/// The backup status of one object in one repository.
+/// The backup status of one object in one repository. A schedule's results are read as one too.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedStatus {
     /// The scheduled time of the last backup attempt, successful or not.
@@ -84,6 +84,13 @@ pub struct SavedStatus {
     pub due_from: u64,
 }
 
+impl SavedStatus {
+    /// Whether an object that counts from `since` on has had no attempt in a turn.
+    pub fn has_missed(&self, turn: Timestamp, since: Timestamp) -> bool {
+        self.turn < turn && since <= turn
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptFailure {
     pub at: Timestamp,
@@ -93,6 +100,12 @@ pub struct AttemptFailure {
 }
 
 impl AttemptFailure {
+    /// Reads a failure that is stored without its count. The pauses double, so the count follows from the time
+    /// since the attempts began.
+    pub fn uncounted(at: Timestamp, why: &str, began_at: Timestamp) -> Self {
+        Self { at, why: why.to_owned(), count: (at.since_ms(began_at) / MINUTE_MS + 2).ilog2() }
+    }
+
     /// Whether a retry is due. The pause doubles from two minutes to an hour.
     pub fn may_retry(&self, now: Timestamp) -> bool {
         now.since_ms(self.at) >= Backoff::from_millis(MINUTE_MS, HOUR_MS).pause_ms(self.count)

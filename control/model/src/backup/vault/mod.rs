@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     CityId, ImageId, Name, NodeId, ResourceId, Subject, Timestamp,
-    backup::target::{BackupRetention, DAY_MS, TargetSettings},
+    backup::target::{AttemptFailure, BackupRetention, DAY_MS, TargetSettings},
     compliance::residency::DataClass,
     encryption::keys::WrappedSecret,
     image::ImageContent,
@@ -25,8 +25,6 @@ pub const EVERY_S_MIN: u64 = 10;
 pub const KEEP_S_MAX: u64 = 3650 * 24 * 3600;
 /// Maximum number of failures that a run lists individually. Further failures are only counted.
 pub const FAILURES_MAX: usize = 20;
-/// Delay before a failed run is repeated, unless the interval is shorter.
-const RETRY_MS: u64 = 30 * 60 * 1000;
 
 /// The vault settings that an administrator chooses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +58,7 @@ pub struct RestoreRequest {
     pub to: Option<Timestamp>,
 }
 
-/// The result of a backup or a restore.
+/// The result of a restore of release 0.3's backups, or of a failed attempt to add the target. Earlier releases also report their backups so.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VaultRun {
     pub started_at: Timestamp,
@@ -193,29 +191,40 @@ impl VaultSettings {
 }
 
 impl Vault {
-    pub fn is_backup_due(&self, now: Timestamp) -> bool {
-        let every_ms = self.settings.every_s * 1000;
-        let is_due = |last: &VaultRun| {
-            let has_interval_passed = now.since_ms(last.started_at) >= every_ms;
-            let is_retry_due = last.failed > 0 && now.since_ms(last.ended_at) >= RETRY_MS;
-            has_interval_passed || is_retry_due
-        };
-        self.backup_request.is_some() || self.last_backup.as_ref().is_none_or(is_due)
-    }
-
-    /// Whether a complete backup is overdue. A backup that is due is allowed a full interval, or an hour, to
-    /// finish.
-    pub fn is_overdue(&self, now: Timestamp) -> bool {
-        let every_ms = self.settings.every_s * 1000;
-        let grace_ms = every_ms.max(2 * RETRY_MS);
-        let waiting_since = self.complete_at.unwrap_or(self.added_at);
-        now.since_ms(waiting_since) > every_ms + grace_ms
+    /// Whether to try adding the missing target now. Only a failure delays that, unless a request has followed it.
+    pub fn may_add_target(&self, now: Timestamp) -> bool {
+        let began_at = self.complete_at.unwrap_or(self.added_at);
+        let may_retry = |run: &VaultRun| AttemptFailure::uncounted(run.ended_at, "", began_at).may_retry(now);
+        self.backup_request.is_some()
+            || self.last_backup.as_ref().is_none_or(|run| run.failed == 0 || may_retry(run))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_vault_without_a_target_is_due_unless_a_failure_awaits_its_retry() {
+        let now = Timestamp(1000 * DAY_MS);
+        let is_due = |failed, backup_request, after_ms| {
+            let vault = Vault {
+                settings: VaultSettings::of_target(&TargetSettings::default()),
+                added_at: now,
+                backup_request,
+                restore_request: None,
+                last_backup: Some(VaultRun { ended_at: now, failed, ..VaultRun::default() }),
+                last_restore: None,
+                complete_at: None,
+            };
+            vault.may_add_target(now.plus_ms(after_ms))
+        };
+
+        assert!(is_due(0, None, 0), "after a backup of release 0.3");
+        assert!(!is_due(1, None, 119_999));
+        assert!(is_due(1, None, 120_000));
+        assert!(is_due(1, Some(7), 0), "on request");
+    }
 
     #[test]
     fn a_target_keeps_backups_at_least_as_long_as_its_vault() {

@@ -193,7 +193,7 @@ impl State {
     fn request_backups(&mut self, name: &Name) -> Verdict {
         let now = self.time;
         let target = self.target_mut(name)?;
-        target.requested_at = now.max(target.turn(now).plus_ms(1));
+        target.requested_at = now.max(target.timetable().turn(now).plus_ms(1));
 
         for key in self.repositories_of(name) {
             let Some(repository) = self.backups.repositories.get_mut(&key) else { continue };

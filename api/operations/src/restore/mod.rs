@@ -26,7 +26,7 @@ mod schedules;
 mod select;
 pub mod sessions;
 pub(crate) mod verdict;
-mod verify;
+pub(crate) mod verify;
 pub mod volume;
 
 use scp_api_core::{
@@ -175,6 +175,10 @@ impl Request {
     /// The instant to which the object is restored.
     pub fn at(&self) -> Timestamp {
         self.point.at
+    }
+
+    fn exact_moment(&self) -> Option<Timestamp> {
+        self.to.filter(|to| *to == self.point.at)
     }
 
     fn switch_from_trash(&self) -> Option<&SwitchData> {
@@ -362,7 +366,7 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
         moving::ask_for_first_backups(run, destination, &changed).await;
         schedules::pass_on(run, request.project, &selection).await?;
     }
-    verify::all(run, request, changed, data_bytes).await?;
+    verify::all(run, &request.purpose, request.exact_moment(), changed, data_bytes).await?;
     Ok(selection.root)
 }
 
@@ -375,12 +379,12 @@ async fn finish_switch(
 ) -> Result<Subject, Problem> {
     let services = in_place::resume(run, switch).await?;
     moment::ask_for_backups(&run.call, request.home(), &services).await;
-    verify::all(run, request, services, data_bytes).await?;
+    verify::all(run, &request.purpose, request.exact_moment(), services, data_bytes).await?;
     Ok(in_place::switched_object(&run.call.state, switch))
 }
 
 /// Adds a message for the user to the operation's report, unless an earlier attempt has already added it.
-fn note(run: &Run, text: impl Into<String>) {
+pub(crate) fn note(run: &Run, text: impl Into<String>) {
     let text = text.into();
     let is_known = run.live.borrow().report.notes.contains(&text);
     if !is_known {

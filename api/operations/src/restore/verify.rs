@@ -1,4 +1,4 @@
-//! Waits until restored services work.
+//! The end of every restore, from a backup or an export: waits until the services work, and gives their verdict.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use scp_model::{
 use scp_state::apps::AppRecord;
 use tokio::time::{Instant, sleep};
 
-use super::{Purpose, Request, data, note, verdict, waiting};
+use super::{Purpose, data, note, verdict, waiting};
 use crate::{POLL_INTERVAL, texts};
 
 /// Time allowed for a service to work. It covers the build of a runtime, and the file system check of a
@@ -49,9 +49,11 @@ enum Obstacle {
     Failed(String),
 }
 
-pub(super) async fn all(
+/// `exact_moment` is the time that the user has asked for, if the data is of exactly that time.
+pub(crate) async fn all(
     run: &mut Run,
-    request: &Request,
+    purpose: &Purpose,
+    exact_moment: Option<Timestamp>,
     mut subjects: Vec<Subject>,
     data_bytes: u64,
 ) -> Result<(), Problem> {
@@ -63,13 +65,13 @@ pub(super) async fn all(
     for &subject in &subjects {
         match subject {
             Subject::Resource(ResourceKey { kind: Kind::Database, id }) => {
-                note_rounding(run, request, id);
-                await_service(run, request, subject, data_bytes / RESYNC_BYTES_PER_S).await?
+                note_rounding(run, exact_moment, id);
+                await_service(run, purpose, subject, data_bytes / RESYNC_BYTES_PER_S).await?
             }
             Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
                 let health_s =
                     run.call.state.app(id).map_or(0, |app| app.spec.template.program.health.timeout_s);
-                await_service(run, request, subject, health_s.into()).await?;
+                await_service(run, purpose, subject, health_s.into()).await?;
                 let state = &run.call.state;
                 if let Some(route) =
                     state.app(id).and_then(|app| state.routes_of(&app.spec.site).into_iter().next())
@@ -78,7 +80,7 @@ pub(super) async fn all(
                 }
             }
             Subject::Vm(_) | Subject::Resource(ResourceKey { kind: Kind::Volume, .. }) => {
-                await_service(run, request, subject, 0).await?
+                await_service(run, purpose, subject, 0).await?
             }
             _ => {}
         }
@@ -86,7 +88,7 @@ pub(super) async fn all(
 
     waiting(run, None);
     // No router serves a test restore, so it has no verdict.
-    if request.purpose == Purpose::Proof {
+    if *purpose == Purpose::Proof {
         return Ok(());
     }
 
@@ -109,11 +111,11 @@ pub(super) fn moment_of_data(engine: Engine, at: Timestamp, log_end: Timestamp) 
 }
 
 /// Adds a note to the report if a database can have changes from after the requested moment.
-fn note_rounding(run: &Run, request: &Request, id: ResourceId) {
+fn note_rounding(run: &Run, exact_moment: Option<Timestamp>, id: ResourceId) {
     let state = &run.call.state;
-    if request.to == Some(request.point.at)
+    if let Some(at) = exact_moment
         && let Some(database) = state.spec_of::<Database>(id)
-        && let Some((before, after)) = enclosing_seconds(database.engine, request.point.at)
+        && let Some((before, after)) = enclosing_seconds(database.engine, at)
     {
         note(run, texts::mariadb_restores_whole_seconds(&Time(after), &Time(before)));
     }
@@ -121,7 +123,7 @@ fn note_rounding(run: &Run, request: &Request, id: ResourceId) {
 
 async fn await_service(
     run: &mut Run,
-    request: &Request,
+    purpose: &Purpose,
     subject: Subject,
     extra_s: u64,
 ) -> Result<(), Problem> {
@@ -130,7 +132,7 @@ async fn await_service(
     let title = run.call.state.title(subject);
     let unplaced_max = if let Subject::Vm(_) = subject { PLACED_WITHIN } else { WORKS_WITHIN };
     let (code, why) = loop {
-        match obstacle(run, &request.purpose, subject).await {
+        match obstacle(run, purpose, subject).await {
             None => return Ok(()),
             Some(Obstacle::Failed(why)) => break (Code::Failed, why),
             Some(Obstacle::Unplaced(why)) if started_at.elapsed() > unplaced_max => {
@@ -147,7 +149,7 @@ async fn await_service(
     };
 
     let detail = texts::data_restored_but_was_not(&title, &why);
-    Err(Problem::new(code, detail).remedy(match request.purpose {
+    Err(Problem::new(code, detail).remedy(match purpose {
         Purpose::Proof => "Examine a copy, which --as creates: scpctl restore --help".into(),
         Purpose::Return | Purpose::Copy(_) => texts::restored_objects_stay_see_what().colon(&"scpctl status"),
     }))

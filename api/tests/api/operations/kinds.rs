@@ -210,7 +210,7 @@ async fn push(city: &FakeCity) -> Value {
 }
 
 /// The import of an export with a protected share and a database.
-async fn project_import(city: &FakeCity) -> Value {
+pub async fn project_import(city: &FakeCity) -> Value {
     let project = city.get("member", "/v1/projects/default").await.ok();
     let mut share = city.get("member", "/v1/volumes/files").await.ok();
     let mut database = city.get("member", "/v1/databases/ledger").await.ok();

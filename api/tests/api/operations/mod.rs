@@ -7,6 +7,7 @@ mod export_copies;
 mod exports;
 mod faults;
 mod footprint;
+mod imports;
 mod in_place;
 mod jobs;
 mod kinds;

@@ -236,6 +236,36 @@ impl Description {
         })
     }
 
+    /// The project alone, without roles and objects.
+    pub fn emptied(&self) -> Self {
+        Self {
+            format: self.format,
+            project: self.project.clone(),
+            data_rules: self.data_rules.clone(),
+            data_classes: BTreeMap::new(),
+            roles: BTreeMap::new(),
+            keypairs: Vec::new(),
+            networks: Vec::new(),
+            subnets: Vec::new(),
+            routers: Vec::new(),
+            security_groups: Vec::new(),
+            ports: Vec::new(),
+            floating_ips: Vec::new(),
+            server_groups: Vec::new(),
+            images: Vec::new(),
+            volumes: Vec::new(),
+            shares: Vec::new(),
+            databases: Vec::new(),
+            vms: Vec::new(),
+            apps: Vec::new(),
+            load_balancers: Vec::new(),
+            taken_at: BTreeMap::new(),
+            instants: BTreeMap::new(),
+            has_owners: self.has_owners,
+            not_exported: Vec::new(),
+        }
+    }
+
     pub fn check_names(&self) -> Result<()> {
         check_names("project", [&self.project.name])?;
         check_names("department", [&self.project.department.name])?;

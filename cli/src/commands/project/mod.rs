@@ -131,6 +131,7 @@ pub enum Command {
     /// Example: scpctl project import library-export --ca lisboa.pem
     ///
     /// It verifies the export before it creates anything. The same command continues after an interruption.
+    /// `scpctl restore project library --from export:library-export` does the same.
     #[command(verbatim_doc_comment)]
     Import(transfer::import::Args),
     /// Erase a project with its data, trash, backups and key, and write a signed certificate

@@ -1,16 +1,17 @@
-//! `scpctl restore`: restores from backups, snapshots and the trash.
+//! `scpctl restore`: restores from backups, snapshots, exports and the trash.
 
 pub(crate) mod city;
 mod files;
 pub(crate) mod object;
 pub(crate) mod places;
+mod project;
 
 use scp_model::backup::target::SavedKind;
 
 use self::object::Restore;
 use crate::{app::App, error::Result};
 
-/// Restore from a backup, a snapshot or the trash
+/// Restore from a backup, a snapshot, an export or the trash
 ///
 /// `scpctl backup list NAME` shows the points, and --from names the place of one.
 ///
@@ -32,7 +33,9 @@ pub enum Command {
     /// A file or a directory of an application, a share or a VM, to this computer
     Files(files::Files),
     /// All lost and deleted objects of a project; with --as, a copy of the project
-    Project(Restore),
+    ///
+    /// With --from export:DIR, it rebuilds the project from the directory that `scpctl project export` has written.
+    Project(project::Args),
     /// All lost objects of the city; joins a running recovery, and ends with the verdict on the services
     City(city::Args),
 }
@@ -46,6 +49,6 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Share(args) => places::restore(SavedKind::Share, args, app).await,
         Command::City(args) => city::run(args, app).await,
         Command::Files(args) => files::run(args, app).await,
-        Command::Project(args) => object::restore(SavedKind::Project, args, app).await,
+        Command::Project(args) => project::run(args, app).await,
     }
 }

@@ -6,7 +6,10 @@ use scp_client::v1::{
 };
 use scp_model::backup::target::SavedKind;
 
-use super::object::{self, Restore};
+use super::{
+    object::{self, Restore},
+    project,
+};
 use crate::{
     app::App,
     commands::{
@@ -52,6 +55,12 @@ pub(crate) fn warn_of_unread(list: &SavedPointList, app: &App) {
 pub(super) async fn restore(kind: SavedKind, args: &Restore, app: &App) -> Result<()> {
     if args.from_trash.is_some() {
         return object::restore(kind, args, app).await;
+    }
+    if project::export_dir(args).is_some() {
+        return Err(CliError::usage(format!("an export returns as a project, not as one {}", kind.word()))
+            .remedy(
+                "restore its project, and leave objects out with --without: scpctl restore project --help",
+            ));
     }
 
     let name = &args.saved.name;

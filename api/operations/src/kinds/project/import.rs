@@ -1,20 +1,32 @@
-//! The [import](scp_workflow::project::import) of an exported project.
+//! The restore of a project from an export. [The import's steps](scp_workflow::project::import) create the objects through the
+//! routes, and it [ends](restore::verify) like any other restore.
 
 use async_trait::async_trait;
 use scp_api_core::{
     authorize::{Action, Scope},
     call::Call,
     run::Run,
+    view::labels_of,
 };
+use scp_backend::internal;
 use scp_client::v1::Problem;
 use scp_model::{
-    Name, Subject,
+    Kind, Name, ResourceKey, Subject,
     operation::{OperationKind, Workflow},
+    resource::activity::activation_command,
 };
-use scp_workflow::{Request, project::import::ProjectImport};
-use serde_json::Value;
+use scp_state::State;
+use scp_workflow::{
+    Request,
+    project::import::{self, LABEL, ProjectImport},
+};
+use serde_json::{Value, json};
 
-use crate::{Steps, kinds::request};
+use crate::{
+    Runner, Steps,
+    restore::{self, Purpose},
+    texts,
+};
 
 pub(crate) struct ProjectImportSteps;
 
@@ -24,9 +36,45 @@ impl Steps for ProjectImportSteps {
     type Parameters = Request;
 
     async fn run(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
-        let parameters = Self::parameters(run, work)?;
-        request::run(run, work, &parameters).await
+        let Request::ProjectImport(request) = Self::parameters(run, work)? else {
+            return Err(internal("the record of an import has another request"));
+        };
+        let imported = {
+            let host = Runner::new(run, work)?;
+            import::run(&request, &host).await?
+        };
+
+        restore::data::renew(run).await?;
+        let services = services(&run.call.state, work, &request.mark);
+        if services.iter().any(|service| run.call.state.is_quiet(*service)) {
+            let activate = activation_command(work.subject, work.name.as_str());
+            restore::note(run, texts::restored_quietly(&work.name).colon(&activate));
+        }
+
+        let outcome = restore::verify::all(run, &Purpose::Copy(work.name.clone()), None, services, 0).await;
+        // A failed operation has no result, but its objects stay, and so do their differences.
+        if outcome.is_err() {
+            for difference in &imported.differences {
+                restore::note(run, format!("differs: {difference}"));
+            }
+        }
+        outcome.map(|()| json!(imported))
     }
+}
+
+/// The project's services that came from the export, whichever run has completed them.
+fn services(state: &State, work: &Workflow, mark: &str) -> Vec<Subject> {
+    let is_service = |subject: Subject| {
+        matches!(subject, Subject::Resource(ResourceKey { kind: Kind::LoadBalancer, .. }))
+            || state.saved_object(subject).is_some()
+    };
+    let is_imported = |subject: Subject| {
+        state.project_of(subject) == work.project
+            && labels_of(state, subject).get(LABEL).is_some_and(|value| value == mark)
+    };
+
+    let labelled = state.tenancy.labels.keys().copied();
+    labelled.filter(|subject| is_imported(*subject) && is_service(*subject)).collect()
 }
 
 pub(crate) fn admit(call: &Call, import: &mut ProjectImport) -> Result<Workflow, Problem> {

@@ -1,7 +1,7 @@
 //! Rebuilds an exported project.
 //!
 //! ```text
-//! networks ─▶ shares, databases ─▶ images, volumes ─▶ VMs, applications ─▶ publish ─▶ roles, rollouts
+//! networks ─▶ shares, databases ─▶ images, volumes ─▶ VMs, applications ─▶ publish ─▶ roles
 //!
 //! label scp-import:  MARK-incomplete ─▶ MARK
 //! ```
@@ -10,7 +10,10 @@
 //! A failure before the publication deletes all objects. The state starts no VM or application until then, so nobody has written
 //! through them.
 //!
-//! An administrator's import does nothing that needs more than a manager, except for creating missing flavors.
+//! The steps start services, and do not wait for them: the operation does that with the code of a restore.
+//!
+//! Anybody can write an export, so every object is created through its route, as the user. An administrator's import does nothing
+//! that needs more than a manager, except for creating missing flavors.
 
 mod data;
 mod differences;
@@ -103,7 +106,7 @@ impl Files for ProjectImport {
 }
 
 /// Runs the import as an operation, whose result has a limited size.
-pub(crate) async fn run(request: &ProjectImport, host: &dyn Host) -> Result<Imported> {
+pub async fn run(request: &ProjectImport, host: &dyn Host) -> Result<Imported> {
     let mut differences = request.run(request, host).await?;
 
     // Keep the first differences that fit. Each takes its JSON string and a comma.
@@ -264,29 +267,14 @@ impl<'a> Import<'a> {
         self.workloads().await?;
         self.note_openstack_names();
         self.differences().await?;
-        self.host.publish().await?;
 
-        // Roll out every application even after a failure, and return the first error.
-        let mut outcome = self.import_roles().await;
-        for app in &source.apps {
-            let rollout = self.roll_out(app).await.map_err(within("app", &app.name));
-            outcome = outcome.and(rollout);
-        }
-
-        self.say_how_to_activate();
-        outcome
-    }
-
-    fn say_how_to_activate(&self) {
-        let project = &self.project.name;
-        if self.can_be_quiet {
-            self.host.say(format!(
-                "The imported services are quiet: they send no mail, run no jobs and open no connections. \
-                 When the original has stopped: scpctl activate project {project}"
-            ));
-        } else if !self.request.stopped {
+        let has_workloads = !source.vms.is_empty() || !source.apps.is_empty();
+        if has_workloads && !self.can_be_quiet && !self.request.stopped {
             self.warn("VMs and applications stay stopped, because this city cannot keep them quiet before its upgrade".into());
         }
+
+        self.host.publish().await?;
+        self.import_roles().await
     }
 
     fn starts_nothing(&self) -> bool {
@@ -316,6 +304,10 @@ impl<'a> Import<'a> {
     /// Grants the exported roles with `--grant-roles`, and otherwise only reports the missing ones, because a
     /// user of the same name may be another person in this city.
     async fn import_roles(&self) -> Result<()> {
+        if self.source.roles.is_empty() {
+            return Ok(());
+        }
+
         let project = &self.project.name;
         let destination =
             self.attempt("the list of roles", self.client.project_export(&self.project.id).await)?;

@@ -13,8 +13,6 @@ fn without_ids(rules: &[v1::GroupRule]) -> Vec<v1::GroupRule> {
 impl Import<'_> {
     pub(super) async fn networks(&self) -> Result<()> {
         let source = self.source;
-        self.host.say("Importing networks and security groups.".into());
-
         for network in &source.networks {
             if network.spec.external_network.is_some() {
                 self.note(format!(

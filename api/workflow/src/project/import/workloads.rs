@@ -5,12 +5,7 @@ use scp_formats::push::{Binding, Owner, WantedDatabase};
 use scp_model::site::BALANCER_PORTS;
 
 use super::{CommonFields, Import, Progress, found, within};
-use crate::{
-    Result,
-    flavor::fitting_flavor,
-    project::description::Item,
-    wait::{self, rollout},
-};
+use crate::{Result, flavor::fitting_flavor, project::description::Item, wait};
 
 /// The routes that the user added: all except the last, which is the automatic host name under the city's domain.
 pub(super) fn own_routes(routes: &[String]) -> &[String] {
@@ -222,16 +217,17 @@ impl Import<'_> {
             return Ok(());
         }
 
-        let imported = match self.progress_of(source).await? {
+        let progress = self.progress_of(source).await?;
+        if !matches!(progress, Progress::Missing) {
+            self.restart_if_failed(name).await?;
+        }
+
+        let imported = match progress {
             Progress::Missing => {
                 self.host.say(format!("Creating app {name}."));
                 let network = self.network_of(spec.network.as_ref());
                 let settings = self.app_settings(source).await?;
                 self.create(source, &v1::AppCreate { network, settings, ..Default::default() }).await?
-            }
-            Progress::Incomplete(imported) if imported.spec.phase == v1::AppPhase::Failed => {
-                let change = v1::AppChange { restart: true, ..Default::default() };
-                client.change_resource::<v1::App>(&imported.id, None, &change).await?
             }
             Progress::Incomplete(imported) => imported,
             Progress::Complete => return Ok(()),
@@ -258,18 +254,17 @@ impl Import<'_> {
             self.attempt(&format!("the published port {published} of {name}"), added)?;
         }
 
-        Ok(())
+        self.finish(source.into(), &imported.id).await
     }
 
-    /// Rolls an application out. It counts as complete only once it works, so that a repeated import restarts
-    /// a failed one.
-    pub(super) async fn roll_out(&self, source: &Resource<v1::App>) -> Result<()> {
-        let Progress::Incomplete(imported) = self.progress_of(source).await? else { return Ok(()) };
-        let imported = rollout::follow(imported, self.host).await?;
-        if let Some(url) = &imported.spec.url {
-            self.host.say(format!("App {} is at {url}", source.name));
+    /// Gives an application whose first release has failed another try.
+    async fn restart_if_failed(&self, name: &str) -> Result<()> {
+        let imported = self.client.get_resource::<v1::App>(name, Some(&self.project.id)).await?;
+        if imported.spec.phase == v1::AppPhase::Failed {
+            let change = v1::AppChange { restart: true, ..Default::default() };
+            self.client.change_resource::<v1::App>(&imported.id, None, &change).await?;
         }
-        self.finish(source.into(), &imported.id).await
+        Ok(())
     }
 
     /// Builds an application's settings, and creates a user for it in each of its databases.

@@ -1,26 +1,34 @@
-//! `scpctl project import`: verifies an export, uploads its files, and has the servers [import it](scp_workflow::project::import).
+//! The restore of a project from an export: verifies it, uploads its files, and has the servers [import it](scp_workflow::project::import).
+//! `scpctl project import` and `scpctl restore project --from export:DIR` both run it.
 
 mod project;
 mod upload;
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use scp_client::{client::Client, v1};
 use scp_model::Name;
-use scp_workflow::{problem::found, project::import::ProjectImport};
+use scp_workflow::{
+    Request,
+    problem::found,
+    project::import::{Imported, ProjectImport},
+};
 use serde::Serialize;
 
 use super::{
-    description::{self, Description, Item},
+    description::{Description, Item},
     share_tar,
     verify::Verified,
 };
 use crate::{
     app::App,
-    error::Result,
+    commands::workflow,
+    error::{CliError, Result},
     files,
     output::{clean, count},
-    wait,
 };
 
 const MARK_CHARACTERS: usize = 16;
@@ -30,12 +38,18 @@ const CERTIFICATE_BYTES_MAX: usize = 1 << 20;
 pub struct Args {
     /// The directory of an export
     dir: PathBuf,
-    /// The exporting city's CA certificate [default: the one in the export, which does not prove its origin]
-    #[arg(long, value_name = "FILE")]
-    ca: Option<PathBuf>,
     /// The project in this city; an administrator's import creates it [default: its name in the export]
     #[arg(long = "as", value_name = "PROJECT")]
     new_name: Option<Name>,
+    #[command(flatten)]
+    options: ImportOptions,
+}
+
+#[derive(Debug, Default, PartialEq, clap::Args)]
+pub struct ImportOptions {
+    /// The exporting city's CA certificate [default: the one in the export, which does not prove its origin]
+    #[arg(long, value_name = "FILE")]
+    ca: Option<PathBuf>,
     /// Department of a new project [default: the one of the same name, or the only one]
     #[arg(long)]
     department: Option<String>,
@@ -68,13 +82,40 @@ struct Report {
     differences: Vec<String>,
 }
 
+/// What to restore.
+pub struct Order<'a> {
+    pub dir: &'a Path,
+    /// The name or id that the exported project must have.
+    pub project: Option<&'a str>,
+    pub new_name: Option<&'a str>,
+    pub options: &'a ImportOptions,
+}
+
 pub async fn run(args: &Args, app: &App) -> Result<()> {
+    let new_name = args.new_name.as_ref().map(Name::as_str);
+    restore(Order { dir: &args.dir, project: None, new_name, options: &args.options }, app).await
+}
+
+pub async fn restore(order: Order<'_>, app: &App) -> Result<()> {
+    let args = order.options;
     let authority = args.ca.as_ref().map(|path| files::text(path, CERTIFICATE_BYTES_MAX)).transpose()?;
-    let export = Verified::read(&args.dir, authority.as_deref(), &args.without, app.out);
+    let export = Verified::read(order.dir, authority.as_deref(), &args.without, app.out);
     let export = export.map_err(|error| error.because("nothing was created"))?;
 
     let statement = &export.statement;
     let description = &export.description;
+    let exported = &description.project;
+    let qualified = format!("{}/{}", exported.department.name, exported.name);
+    if let Some(asked) = order.project
+        && ![exported.name.as_str(), exported.id.as_str(), qualified.as_str()].contains(&asked)
+    {
+        return Err(CliError::not_found(format!(
+            "the export has the project {}, not {asked}",
+            exported.name
+        ))
+        .remedy("name the exported project; --as gives it another name in this city"));
+    }
+
     app.out.talk(format!(
         "The export is intact: project {} of the city {} ({}), by {} on {}.",
         description.project.name,
@@ -90,10 +131,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         app.out.talk("warning: its origin is not verified. For that, get that city's CA certificate, and add --ca FILE");
     }
 
-    let name = match &args.new_name {
-        Some(name) => name.to_string(),
-        None => description.project.name.clone(),
-    };
+    let name = order.new_name.unwrap_or(&exported.name).to_owned();
     let left_out =
         args.without.iter().map(|omitted| format!("{}: left out with --without", omitted.replace('/', " ")));
     let mut report = Report {
@@ -130,7 +168,7 @@ fn render(report: &Report) -> String {
 }
 
 struct Import<'a> {
-    args: &'a Args,
+    args: &'a ImportOptions,
     app: &'a App,
     client: &'a Client,
     export: &'a Verified,
@@ -173,6 +211,7 @@ impl Import<'_> {
 
         // If the servers truncated their list of differences, repeat the import's steps locally to get the
         // full list. After a complete import, the steps only recompute the differences.
+        let has_verdict = imported.is_some();
         let runs_here = imported.as_ref().is_none_or(|report| report.is_truncated);
         differences.extend(imported.unwrap_or_default().differences);
         if runs_here {
@@ -181,15 +220,19 @@ impl Import<'_> {
             differences.extend(further);
         }
 
-        if self.app.global.wait {
-            for vm in description::list_vms(self.client, &self.project.id).await? {
-                if vm.power == v1::Power::Running && self.is_marked(&vm.labels) {
-                    wait::vm(self.app, self.client, &vm.id, wait::Goal::Running).await?;
-                }
-            }
+        if has_verdict {
+            return Ok(());
         }
 
-        Ok(())
+        // An operation with nothing left to create only waits for the services, and gives their verdict.
+        let rest = ProjectImport {
+            description: self.source.emptied(),
+            app_variables: BTreeMap::new(),
+            app_logins: BTreeMap::new(),
+            app_sources: BTreeMap::new(),
+            ..request
+        };
+        workflow::perform::<Imported>(Request::ProjectImport(rest), None, self.app).await.map(drop)
     }
 
     fn is_marked(&self, labels: &BTreeMap<String, String>) -> bool {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use scp_client::v1::{self, Resource, ResourceKind};
 use scp_formats::push::check_runtime;
 
-use super::{Args, Import, MARK_CHARACTERS, Report, found};
+use super::{Import, ImportOptions, MARK_CHARACTERS, Report, found};
 use crate::{
     app::App,
     commands::project::transfer::{
@@ -25,7 +25,7 @@ fn rules_request(rules: &v1::DataRules) -> v1::DataRulesSet {
 }
 
 /// Creates the project with the exported quota and policy.
-async fn create(args: &Args, export: &Verified, name: &str, app: &App) -> Result<v1::Project> {
+async fn create(args: &ImportOptions, export: &Verified, name: &str, app: &App) -> Result<v1::Project> {
     let source = &export.description;
     let client = app.client().await?;
     let quota = &source.project.quota;
@@ -87,7 +87,7 @@ async fn create(args: &Args, export: &Verified, name: &str, app: &App) -> Result
 
 impl<'a> Import<'a> {
     pub(super) async fn prepare(
-        args: &'a Args,
+        args: &'a ImportOptions,
         export: &'a Verified,
         report: &mut Report,
         app: &'a App,

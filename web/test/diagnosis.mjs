@@ -147,8 +147,17 @@ const MEMBER_SCREENS = [
   ["activity", (member) => openApp(member, "reports", "activity"), { rows: "Slowest queries of reports" }],
   ["log", (member) => openApp(member, "payments", "log?grep=exception&since=24h")],
   ["space", (member) => open(member, "shares", "share show scans-files"), { rows: "Used space" }],
+  ["shares", (member) => member.go("#/shares")],
+  ["database", (member) => open(member, "databases", "db show bookings")],
+  [
+    "database-load",
+    (member) => open(member, "databases", "db show reports", "load"),
+    { rows: "Slowest queries of reports" },
+  ],
   ["project-use", (member) => open(member, "projects", "project show default"), { rows: "Use by month" }],
+  ["deploy", (member) => member.go("#/apps/deploy")],
   ["git-form", (member) => member.go("#/apps/deploy"), { form: "Use a git repository" }],
+  ["source", (member) => openApp(member, "notices", "source")],
   ["source-form", (member) => openApp(member, "notices", "source"), { form: "Change the source" }],
   ["addresses", (member) => openApp(member, "notices", "routes")],
   ["port-form", (member) => openApp(member, "notices", "routes"), { form: "Publish a port" }],
@@ -156,6 +165,7 @@ const MEMBER_SCREENS = [
 ];
 const ADMIN_SCREENS = [
   ["administrator-overview", (admin) => admin.go("#/")],
+  ["capacity", (admin) => admin.go("#/capacity")],
   ["server-contents", (admin) => open(admin, "servers", "node show n1", "disks"), { rows: "What fills this server" }],
   ["departments-use", (admin) => admin.go("#/departments"), { rows: "Use by month" }],
 ];

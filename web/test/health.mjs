@@ -47,3 +47,22 @@ const [lost, ...others] = incidentsOf(
 assert.deepEqual(lost.warnings, status.warnings.slice(1, 4));
 assert.deepEqual([lost.moved.map((it) => it.item.id), lost.problems.map((it) => it.id)], [["now"], ["db"]]);
 assert.equal(others.length, 2, "unrelated failures are incidents of their own");
+
+const [database, share, ...rest] = incidentsOf(
+  {
+    ...status,
+    services: { problems: ["shop", "db"].map((id) => ({ id, reason: "", origin: "db" })) },
+    warnings: ["app_unavailable:shop", "share_fills_up:files", "database_unavailable:db", "share_runs_out:files"].map(
+      (id) => ({ ...warning(id, ""), severity: id.includes("unavailable") ? "critical" : "warning" }),
+    ),
+  },
+  [],
+  [],
+);
+const codes = ({ warnings }) => warnings.map((it) => it.code);
+assert.deepEqual(
+  codes(database),
+  ["database_unavailable", "app_unavailable"],
+  "a database takes its application along",
+);
+assert.deepEqual([codes(share), rest], [["share_fills_up", "share_runs_out"], []], "a filling share is one incident");

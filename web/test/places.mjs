@@ -76,16 +76,16 @@ test("a place shows every value of its command", () => {
 
 test("a value is shown with its field, in that field's unit", () => {
   for (const [command, shown] of [
-    ["db resize orders --memory 2048MiB", "Databases › orders › Resize, with Memory 2 GiB"],
-    ["project quota roads --disk 8224MiB", "Projects › roads › Change the quota, with Disk 8.03125 GiB"],
-    ["app scale shop --memory 128MiB --service web", "Applications › shop › web › Resize, with Memory 128 MiB"],
-    ["db set orders timezone=UTC", "Databases › orders › Settings › timezone › Edit, with Value UTC"],
+    ["db resize orders --memory 2048MiB", "Databases › orders › Resize, with Memory set to 2 GiB"],
+    ["project quota roads --disk 8224MiB", "Projects › roads › Change the quota, with Disk set to 8.03125 GiB"],
+    ["app scale shop --memory 128MiB --service web", "Applications › shop › web › Resize, with Memory set to 128 MiB"],
+    ["db set orders timezone=UTC", "Databases › orders › Settings › timezone › Edit, with Value set to UTC"],
     ["app rollback shop 3", "Applications › shop › Releases › 3 › Roll back"],
     ["token create", "Servers › Add a server"],
     ["token create NAME", "API tokens › Create an API token"],
     [
       "security-group allow default tcp:22 --from 2001:db8::7",
-      "Security groups › default › Add a rule, with Protocol TCP, Ports 22, From 2001:db8::7",
+      "Security groups › default › Add a rule, with Protocol set to TCP, Ports set to 22, From set to 2001:db8::7",
     ],
   ])
     assert.equal(said(`scpctl ${command}`), shown);

@@ -6,7 +6,15 @@ import { load, textOf } from "./bundle.mjs";
 
 const modules = ["forms/model", "forms/remarks", "health/Checklist", "screens/balancers", "screens/vm-forms"];
 modules.push("health/ServiceList", "screens/app/file-forms", "screens/app/traffic", "shell/addresses", "ui/tab-groups");
-const ui = await load(...modules, "screens/app/conflicts", "i18n/words", "ui/folded", "ui/notices", "ui/Verdict");
+const ui = await load(
+  ...modules,
+  "screens/app/conflicts",
+  "i18n/words",
+  "ui/folded",
+  "ui/notices",
+  "ui/Plot",
+  "ui/Verdict",
+);
 
 test("a badge shows the verdict in the words of scpctl, whatever part the service lacks", () => {
   for (const [verdict, own, text] of [
@@ -36,6 +44,18 @@ test("the overview has one line for each service, and the failing ones first", (
   const objects = { apps, databases: [], vms: [], volumes: [volume("disk"), volume("files", {})] };
   const lines = ui.servicesOf(objects, [{ id: "front", name: "front", verdict: { state: "down" } }]);
   assert.equal(String(lines.map((it) => `${it.item.name} ${it.text}`)), "front Down,shop Running,files Ready");
+});
+
+test("plots start with the earliest record, and keep a least width", () => {
+  const history = (first) => {
+    const values = Array.from({ length: 241 }, (_, step) => (step < first ? null : 1));
+    return { start: 1500, step_s: 15, series: [{ values }] };
+  };
+  const steps = (...all) => ui.since(all[0], ui.plotStart(...all)).series[0].values.length;
+  assert.equal(steps(history(0)), 241);
+  assert.equal(steps(history(200), history(141)), 100);
+  assert.equal(steps(history(239)), 21);
+  assert.equal(steps(history(241)), 241);
 });
 
 test("an hour's requests are the sum of their rates, and unknown without a record", () => {

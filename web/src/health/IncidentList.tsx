@@ -13,7 +13,7 @@ import { ActionButton, type Offered } from "../ui/Actions";
 import { folded } from "../ui/folded";
 import { Said, Sentence } from "../ui/notices";
 import { Ago, Link, ManualLink, Phase } from "../ui/parts";
-import { type Incident, incidentsOf, isCritical, isPlanned, LOST, subjectOf } from "./incidents";
+import { fillingOf, type Incident, incidentsOf, isCritical, isPlanned, LOST, subjectOf } from "./incidents";
 import { topicOf } from "./topics";
 
 const ROUTES = {
@@ -48,7 +48,8 @@ export const Problems = ({ of }: { of: Api["ServiceProblem"][] }) => (
   <ul class="affected">
     {folded(of, SHOWN_MAX).shown.map((it) => (
       <li key={it.id}>
-        {it.name === it.id ? it.id : <Link to={ROUTES[it.kind]} item={it} />} <Phase of={it.state} />{" "}
+        {it.name === it.id ? it.id : <Link to={ROUTES[it.kind]} item={it} />}{" "}
+        <span class="muted">{word(it.kind === "application" ? "app" : it.kind)}</span> <Phase of={it.state} />{" "}
         <span class="muted">
           <Said text={it.reason} />
         </span>
@@ -102,7 +103,7 @@ function nextSteps({ cause, warnings, servers, problems }: Incident, workloads: 
   return [
     ...objects,
     objects.length === 0 && page && maySee?.() && open(t(page), ...route),
-    problems.some((it) => it.state === "down") && may.administer() && open(t("Backups"), "backups"),
+    !service && problems.some((it) => it.state === "down") && may.administer() && open(t("Backups"), "backups"),
     cause.code !== "no_quorum" && warnings.some((it) => /^(no_spare_room|vm_pending)$/.test(it.code)) && addServer(),
   ];
 }
@@ -135,6 +136,13 @@ function Card({ incident, workloads }: { incident: Incident; workloads: Workload
           <Said text={cause.message} />
         )}
       </p>
+      {fillingOf(warnings, subjectOf(cause))
+        .filter((it) => it !== cause)
+        .map((it) => (
+          <p key={it.id}>
+            <Said text={it.message} />
+          </p>
+        ))}
       {showsRemedy && cause.remedy && (
         <p>
           <Said text={cause.remedy} />

@@ -10,17 +10,27 @@ import { databasePhase, type Objects, vmPhase, volumePhase } from "../screens/wo
 import { folded } from "../ui/folded";
 import { Section } from "../ui/parts";
 import { shownPhase } from "../ui/Verdict";
+import { fillingOf } from "./incidents";
 
 /** With the line that counts the others, these fill four rows of three. */
 const SHOWN_MAX = 11;
 const URGENCY = ["bad", "warn", "busy", "good", "idle"];
 
 /** Those that need attention come first. */
-export function servicesOf({ apps, databases, vms, volumes }: Objects, balancers: Named[]) {
+export function servicesOf(
+  { apps, databases, vms, volumes }: Objects,
+  balancers: Named[],
+  warnings: Api["Warning"][] = [],
+) {
+  const standing = (item: Named, own?: string) => {
+    const shown = phase(shownPhase(item, own) ?? "unknown");
+    const isFilling = shown.tone === "good" && fillingOf(warnings, item.id).length > 0;
+    return isFilling ? { text: t("Running out of space"), tone: "warn" } : shown;
+  };
   const lines = <T extends Named>(kind: string, items: T[], own?: (item: T) => string) =>
     items
       .toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }))
-      .map((item) => ({ kind, item, ...phase(shownPhase(item, own?.(item)) ?? "unknown") }));
+      .map((item) => ({ kind, item, ...standing(item, own?.(item)) }));
   const shares = volumes.filter((it) => it.share);
   return [
     ...lines("app", apps, (app) => app.phase),
@@ -36,7 +46,7 @@ export function ServiceList({ status, objects }: { status: Api["Status"]; object
   const path = url("/v1/load-balancers", { project: scope.get() });
   const hasBalancers = !!status.services?.load_balancers?.total;
   const balancers = useLoad(hasBalancers && path, () => scan<Named>(path, LIMIT_MAX - 1, () => true, VERDICTS));
-  const { shown, more } = folded(servicesOf(objects, balancers.data ?? []), SHOWN_MAX);
+  const { shown, more } = folded(servicesOf(objects, balancers.data ?? [], status.warnings), SHOWN_MAX);
   if (shown.length === 0) return null;
   return (
     <Section title={t("Services")}>

@@ -22,6 +22,7 @@ const CAUSES = [LOST, DISK, CUT_OFF, TARGET];
 /** These sum up many objects, and need not name the server that they miss. */
 const SHORTAGE = /_under_replicated$|^(volume|image)_unavailable$|^(vm_pending|no_spare_room|services_unchecked)$/;
 const CONSEQUENCE = /_(unavailable|degraded|failing|needs_help|lagging|held|unconfirmed)$|^backup_(failed|overdue)$/;
+const FILLING = /^(share|volume|database)_(fills_up|runs_out)$/;
 /** A database fails over before its server is declared down. */
 const DETECTION_MS = 60_000;
 
@@ -35,6 +36,9 @@ export const isOffForMaintenance = (status: Api["Status"] | undefined, server: s
 const mentions = (text: string, name: string) => text.split(/[\s,:;()]+/).includes(name);
 /** The id or name of what a warning is about. */
 export const subjectOf = (warning: Warning) => warning.id?.split(":")[1] ?? "";
+/** The warnings that this share, volume or database will soon be full. */
+export const fillingOf = (warnings: Warning[], id: string) =>
+  warnings.filter((it) => FILLING.test(it.code) && subjectOf(it) === id);
 const targetOf = (warning: Warning) => warning.messages?.[0]?.parameters.target;
 const serversOf = (status: Api["Status"], warnings: Warning[]) =>
   status.nodes
@@ -98,13 +102,27 @@ export function incidentsOf(status: Api["Status"], workloads: Workload[], events
 
   const incidents: Incident[] = [];
   for (const kind of CAUSES) for (const it of open) if (kind.test(it.code)) incidents.push(spreading(it, kind));
-  for (const cause of open) {
+
+  // A service that fails because another does belongs to the other's incident, so it comes last.
+  const isDependent = (it: Warning) =>
+    problems.some(({ id, origin }) => id === subjectOf(it) && origin && origin !== id);
+  for (const cause of [...open].sort((a, b) => Number(isDependent(a)) - Number(isDependent(b)))) {
+    if (!open.delete(cause)) continue;
     const subject = subjectOf(cause);
     const isService = problems.some(({ id }) => id === subject);
-    const warnings = take((it) => it === cause || (isService && subjectOf(it) === subject));
-    incidents.push({ cause, warnings, servers: serversOf(status, warnings), moved: [], problems: [] });
+    const dependents = problems.filter(({ id, origin }) => isService && origin === subject && id !== subject);
+    const isRelated = (it: Warning) =>
+      subjectOf(it) === subject
+        ? isService || (FILLING.test(cause.code) && FILLING.test(it.code))
+        : it.code.endsWith("_unavailable") && dependents.some(({ id }) => id === subjectOf(it));
+    const warnings = [cause, ...take(isRelated)];
+    incidents.push({ cause, warnings, servers: serversOf(status, warnings), moved: [], problems: dependents });
   }
   return incidents.sort((a, b) => Number(isCritical(b)) - Number(isCritical(a)));
 }
+
+/** Whether a card already says that this service fails. */
+export const explains = ({ cause, problems }: Incident, problem: Api["ServiceProblem"]) =>
+  problems.includes(problem) || (cause.code.endsWith("_unavailable") && subjectOf(cause) === problem.id);
 
 export const isCritical = (incident: Incident) => incident.warnings.some((it) => it.severity === "critical");

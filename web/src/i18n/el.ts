@@ -436,7 +436,7 @@ export const catalog: Catalog = {
   Operator: "Χειριστής",
   "Or enter this secret": "Ή εισαγάγετε αυτό το μυστικό",
   "Other cities": "Άλλες πόλεις",
-  "Other disks of this server": "Άλλοι δίσκοι του διακομιστή",
+  "Disks that have not been added": "Δίσκοι που δεν έχουν προστεθεί",
   "Outside the city": "Εκτός της πόλης",
   Overview: "Επισκόπηση",
   Package: "Πακέτο",

@@ -389,7 +389,7 @@ export const messages = [
   "Operator",
   "Or enter this secret",
   "Other cities",
-  "Other disks of this server",
+  "Disks that have not been added",
   "Outside the city",
   "Overview",
   "Package",

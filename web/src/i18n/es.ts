@@ -435,7 +435,7 @@ export const catalog: Catalog = {
   Operator: "Operador",
   "Or enter this secret": "O introduzca este secreto",
   "Other cities": "Otras ciudades",
-  "Other disks of this server": "Otros discos de este servidor",
+  "Disks that have not been added": "Discos que no se han añadido",
   "Outside the city": "Fuera de la ciudad",
   Overview: "Vista general",
   Package: "Paquete",

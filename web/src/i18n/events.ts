@@ -8,7 +8,7 @@ import { phase, type Tone } from "./words";
 /** The bookkeeping of replicas, which the overview leaves out. */
 export const isRoutine = ({ kind, subject }: Api["Event"]) =>
   subject.kind === "port" ||
-  kind === "annotated" ||
+  ["annotated", "node_changed"].includes(kind) ||
   /^(member_|eviction_|volume_opened|replica_(in_sync|stale))|assigned$|^image_replica(ted|_gone)$/.test(kind);
 
 export function eventTone({ kind, details }: Api["Event"]): Tone {

@@ -283,7 +283,7 @@ function describe([path, fields = {}]: Place, values: string[]): string {
   });
   const entries = Object.entries(fields).flatMap(([label, value]) => {
     const text = typeof value === "number" ? values[value] : value(values);
-    return text ? `${t(label as Label)} ${text}` : [];
+    return text ? t("{field} set to {value}", { field: t(label as Label), value: text }) : [];
   });
 
   const place = steps.join(" › ");

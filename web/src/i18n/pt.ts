@@ -434,7 +434,7 @@ export const catalog: Catalog = {
   Operator: "Operador",
   "Or enter this secret": "Ou introduza este segredo",
   "Other cities": "Outras cidades",
-  "Other disks of this server": "Outros discos deste servidor",
+  "Disks that have not been added": "Discos que não foram adicionados",
   "Outside the city": "Fora da cidade",
   Overview: "Visão geral",
   Package: "Pacote",

@@ -6,7 +6,7 @@ import { city } from "../api/live";
 import type { Api } from "../api/types";
 import { Checklist } from "../health/Checklist";
 import { IncidentList, Problems, useIncidents } from "../health/IncidentList";
-import { type Incident, LOST } from "../health/incidents";
+import { explains, type Incident, LOST } from "../health/incidents";
 import { ServiceList } from "../health/ServiceList";
 import { t } from "../i18n";
 import { country, mib } from "../i18n/format";
@@ -50,7 +50,7 @@ function Health({ status, incidents }: { status: Api["Status"]; incidents: Incid
   const { text, tone } = answers
     ? verdict(status)
     : { text: t("The present state of the services is unknown."), tone: "warn" };
-  const unexplained = services?.problems.filter((it) => !incidents.some(({ problems }) => problems.includes(it)));
+  const unexplained = services?.problems.filter((it) => !incidents.some((incident) => explains(incident, it)));
   return (
     <div class={`hero card stack ${tone}`}>
       <p class="sentence">{text}</p>

@@ -100,7 +100,6 @@ const Summary = ({ item }: { item: App }) => (
         <Said text={text} />
       </p>
     ))}
-    <CauseInSummary app={item} />
     <FailureLog app={item} />
     <UnknownLogins app={item} />
     <Services app={item} />
@@ -233,6 +232,7 @@ const Pages = screenOf<App>({
     [t("Instances"), instances],
   ],
   Notice,
+  Lead: CauseInSummary,
   essentials: (it) => [
     [t("Address"), <WebLink url={it.url} />],
     [t("Who may open it"), accessOf(it.staff_only)],

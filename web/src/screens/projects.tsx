@@ -136,10 +136,10 @@ function Files({ project }: { project: string }) {
               [t("Kind"), (file) => t(FILE_KINDS[file.kind])],
               [t("Size"), (file) => mib(file.size_mib)],
               [t("Releases"), (file) => file.releases.join(", ")],
+              [t("Status"), (file) => (file.is_needed ? t("In use") : t("Unused"))],
               may.write(project) && [
                 "",
-                (file) =>
-                  file.is_needed ? t("In use") : <ActionButton action={deleteFile(project, file)} look="small" />,
+                (file) => <ActionButton action={!file.is_needed && deleteFile(project, file)} look="small" />,
               ],
             ]}
           />
@@ -156,22 +156,43 @@ const SharedVcpus = ({ of: { usage } }: { of: Project }) =>
     </p>
   ) : null;
 
+/** A limit on a number of objects is folded away until this part of it is used. */
+const NOTABLE_SHARE = 0.5;
+
+function Quota({ project }: { project: Project }) {
+  const { usage, quota, resources = [] } = project;
+  const counts = [
+    { label: t("VMs"), used: usage.vms, total: quota.vms },
+    { label: t("Images"), used: usage.images, total: quota.images },
+    { label: t("SSH keys"), used: usage.keypairs, total: quota.keypairs },
+    ...resources.map(({ kind, used, limit }) => ({ label: plural(kind), used, total: limit })),
+  ];
+  const notable = counts.filter(({ used, total }) => used >= total * NOTABLE_SHARE);
+  const others = counts.filter((count) => !notable.includes(count));
+  const meters = (of: typeof counts) => of.map((count) => <Meter key={count.label} {...count} />);
+  return (
+    <Section title={t("Quota")}>
+      <div class="card stack">
+        <div class="meters">
+          <ResourceMeters used={usage.resources} total={quota} />
+          {meters(notable)}
+        </div>
+        <SharedVcpus of={project} />
+        {others.length > 0 && (
+          <details class="other-limits">
+            <summary>{t("Other limits: {count}", { count: others.length })}</summary>
+            <div class="meters">{meters(others)}</div>
+          </details>
+        )}
+      </div>
+    </Section>
+  );
+}
+
 function Summary({ item }: { item: Project }) {
-  const { usage, quota } = item;
   return (
     <>
-      <Section title={t("Quota")}>
-        <div class="card meters">
-          <ResourceMeters used={usage.resources} total={quota} />
-          <Meter label={t("VMs")} used={usage.vms} total={quota.vms} />
-          <Meter label={t("Images")} used={usage.images} total={quota.images} />
-          <Meter label={t("SSH keys")} used={usage.keypairs} total={quota.keypairs} />
-          {item.resources?.map((it) => (
-            <Meter key={it.kind} label={plural(it.kind)} used={it.used} total={it.limit} />
-          ))}
-        </div>
-        <SharedVcpus of={item} />
-      </Section>
+      <Quota project={item} />
       <MonthlyUse project={item.id} />
       {(may.audit() || may.manage(item.id)) && <People project={item} />}
       {may.seeWorkloads(item.id) && <Files project={item.id} />}

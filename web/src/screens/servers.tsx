@@ -111,15 +111,16 @@ function Disks({ item }: { item: Node }) {
             />
           )}
         </Loaded>
+        <p class="hint">{t("Allocated is what replicas have reserved, of the part of a disk that they may use.")}</p>
       </Section>
       {phaseOf(item) !== "down" && <Space node={item.id} />}
       {phaseOf(item) !== "down" && <ServerContents node={item.id} />}
       {phaseOf(item) !== "down" && (
-        <Section title={t("Other disks of this server")}>
+        <Section title={t("Disks that have not been added")}>
           <Loaded from={devices}>
             {(all) => (
               <Table
-                label={t("Other disks of this server")}
+                label={t("Disks that have not been added")}
                 rows={all.filter((it) => !it.disk && !(it.in_use && it.path.startsWith("/dev/loop")))}
                 columns={[
                   [t("Name"), (it) => it.name],

@@ -32,6 +32,7 @@ function Snapshots({ item }: { item: Volume }) {
   return (
     <ListPanel
       title={t("Snapshots")}
+      empty={t("No snapshot has been taken.")}
       from={{ data: data && [...data].reverse(), error }}
       columns={[
         [t("Name"), (it) => <Link to="images" item={it} />],

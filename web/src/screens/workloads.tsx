@@ -22,9 +22,11 @@ export interface Workload {
   phase: string;
 }
 
-/** An instance or a VM can look fine while its clients are not served. Replicas and members show their roles. */
-const shown = (it: Workload) =>
-  (["app", "vm"].includes(it.kind) && phase(it.phase).tone === "good" && shownPhase(it.item, it.phase)) || it.phase;
+/** An instance, a VM or a primary can look fine while its clients are not served. Replicas show their roles. */
+function shown(it: Workload): string {
+  const hasClients = ["app", "vm"].includes(it.kind) || it.phase === "serving";
+  return (hasClients && phase(it.phase).tone === "good" && shownPhase(it.item, it.phase)) || it.phase;
+}
 
 export function vmPhase(vm: Api["Vm"]): string {
   if (vm.node_down) return "unknown";
@@ -137,7 +139,7 @@ function Server({ node, brief, workloads }: { node: Reference; brief?: Api["Node
         {brief && <span class="muted">{brief.zone}</span>}
         {brief && <Phase of={isPlanned ? "maintenance" : nodePhase(brief)} />}
       </div>
-      {brief && (
+      {brief && !isLost && (
         <Meter label={t("Memory")} used={brief.allocated.memory_mib} total={brief.offered.memory_mib} format={mib} />
       )}
       {here && <WorkloadList workloads={here} />}

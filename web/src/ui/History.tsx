@@ -7,7 +7,7 @@ import { type Label, t } from "../i18n";
 import { number } from "../i18n/format";
 import type { Tab } from "./kind";
 import { Loaded } from "./notices";
-import { linesOf, Plot } from "./Plot";
+import { linesOf, Plot, plotStart, since } from "./Plot";
 import { Nothing, Section } from "./parts";
 
 /** Each plot with its series. A plot is shown if the object has the first of them. */
@@ -66,7 +66,7 @@ export function History({ kind, id, onRange }: { kind: Kind; id?: string; onRang
   };
   return (
     <Section title={t("Load")} aside={<Ranges range={range} onRange={choose} />}>
-      <Loaded from={history}>{(data) => <Plots history={data} />}</Loaded>
+      <Loaded from={history}>{(data) => <Plots history={since(data, plotStart(data))} />}</Loaded>
     </Section>
   );
 }

@@ -51,8 +51,21 @@ export const Follow = ({ isOn, onChange }: { isOn: boolean; onChange(isOn: boole
   </label>
 );
 
-/** With `isAtEnd`, it scrolls to each new last line. */
-export function LogLines({ lines, empty, isAtEnd = true }: { lines: Line[]; empty: string; isAtEnd?: boolean }) {
+function marked(text: string, sought: string) {
+  const literal = sought.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
+  return text.split(new RegExp(`(${literal})`, "i")).map((part, at) => (at % 2 ? <mark key={at}>{part}</mark> : part));
+}
+
+interface LinesProps {
+  lines: Line[];
+  empty: string;
+  /** The text to highlight. */
+  sought?: string;
+  /** Whether it scrolls to each new last line. */
+  isAtEnd?: boolean;
+}
+
+export function LogLines({ lines, empty, sought, isAtEnd = true }: LinesProps) {
   const view = useRef<HTMLElement>(null);
   const last = lines.length > 0 && `${lines.length} ${lines.at(-1)?.prefix} ${lines.at(-1)?.text}`;
   useLayoutEffect(() => {
@@ -64,7 +77,7 @@ export function LogLines({ lines, empty, isAtEnd = true }: { lines: Line[]; empt
       {lines.map((line, at) => (
         <div key={at}>
           {line.prefix && <span class="prefix">{line.prefix} </span>}
-          {line.text || " "}
+          {sought && line.text ? marked(line.text, sought) : line.text || " "}
         </div>
       ))}
       {lines.length === 0 && empty}

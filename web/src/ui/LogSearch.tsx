@@ -213,7 +213,7 @@ export function LogSearch({ path, name, filters = [], source, children }: Props)
   return (
     <div class="stack">
       <form
-        class="toolbar"
+        class="toolbar log-search"
         onSubmit={(event) => {
           event.preventDefault();
           submit(event.currentTarget);
@@ -226,7 +226,9 @@ export function LogSearch({ path, name, filters = [], source, children }: Props)
         {filters.includes("status") && <Choice label={t("HTTP status")} name="status" choices={STATUSES} />}
         {filters.includes("source") && !source && <Choice label={t("Source")} name="source" choices={SOURCES} />}
         {children}
-        <button type="submit">{t("Search")}</button>
+        <button type="submit" class="primary">
+          {t("Search")}
+        </button>
         {!search.until && <Follow isOn={isFollowing} onChange={setFollowing} />}
         <Download name={name} read={() => find(path, queryOf(search, source), DOWNLOAD_LINES_MAX)} />
       </form>
@@ -234,7 +236,11 @@ export function LogSearch({ path, name, filters = [], source, children }: Props)
         {(log) => (
           <>
             <div class="toolbar">
-              <span class="muted">{coverage(log).join(" ")}</span>
+              <div class="hint grow">
+                {coverage(log).map((sentence) => (
+                  <p key={sentence}>{sentence}</p>
+                ))}
+              </div>
               {!!log.next_until_us && (
                 <button type="button" onClick={() => setMore({ selection, lines: wanted + SHOWN_LINES })}>
                   {t("Show older lines")}
@@ -244,6 +250,7 @@ export function LogSearch({ path, name, filters = [], source, children }: Props)
             <LogLines
               lines={log.lines.map(lineOf)}
               empty={t("No line matches.")}
+              sought={search.grep}
               isAtEnd={isLive || wanted === SHOWN_LINES}
             />
           </>

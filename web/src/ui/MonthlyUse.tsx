@@ -37,17 +37,21 @@ export function MonthlyUse({ project }: { project?: string }) {
               rows={items.filter((it) => project || !it.project)}
               empty={t("Nothing recorded yet")}
               columns={[
-                [t("Month"), (it) => month(it.month)],
+                [t("Month"), (it) => <span class="unbroken">{month(it.month)}</span>],
                 !project && [t("Department"), (it) => it.department.name],
-                [t("Recorded days"), (it) => it.days],
+                [t("Days"), (it) => it.days],
                 [t("vCPUs"), (it) => number(it.vcpus)],
-                [t("Busy processors"), (it) => number(it.cpus_used)],
+                [t("Busy CPUs"), (it) => number(it.cpus_used)],
                 [t("Memory"), (it) => usedOf(it.memory_used_bytes, it.memory_bytes)],
                 [t("Disk"), (it) => usedOf(it.disk_used_bytes, it.disk_bytes)],
                 [t("Requests per day"), (it) => number(it.requests_per_day)],
               ]}
             />
-            <p class="hint">{t("Each figure is a mean. Memory and disk show what was used of what was allocated.")}</p>
+            <p class="hint">
+              {t(
+                "Each figure is a mean over the recorded days. vCPUs are those within the quota. Memory and disk show what was used of what was allocated.",
+              )}
+            </p>
             <MissingRecords servers={unreachable} />
           </>
         )}

@@ -15,6 +15,27 @@ export const linesOf = (history: Api["History"], labels: Record<string, Label>):
     history.series.filter((series) => series.name === name).map((series) => ({ label, series })),
   );
 
+/** A plot has at least so many steps, however young its object is. */
+const STEPS_MIN = 20;
+
+/** The time, in seconds, from which these histories are plotted: their first record, so that a short one fills the width. */
+export function plotStart(...histories: Api["History"][]): number {
+  const starts = histories.flatMap(({ start, step_s, series }) =>
+    series.flatMap(({ values }) => {
+      const first = values.findIndex((value) => value !== null);
+      return first < 0 ? [] : start + Math.min(first, values.length - 1 - STEPS_MIN) * step_s;
+    }),
+  );
+  return starts.length > 0 ? Math.min(...starts) : 0;
+}
+
+/** Without the steps before `time`. */
+export function since(history: Api["History"], time: number): Api["History"] {
+  const steps = Math.max(0, Math.floor((time - history.start) / history.step_s));
+  const series = history.series.map((one) => ({ ...one, values: one.values.slice(steps) }));
+  return { ...history, start: history.start + steps * history.step_s, series };
+}
+
 export const FORMATS: Record<Api["HistoryUnit"], (value: number) => string> = {
   percent: (value) => `${number(value)}\u00a0%`,
   bytes,
@@ -26,7 +47,8 @@ export const FORMATS: Record<Api["HistoryUnit"], (value: number) => string> = {
 
 /** A round value at the top of the axis. */
 function ceiling(highest: number, unit: Api["HistoryUnit"]): number {
-  if (unit.startsWith("bytes")) return 2 ** Math.ceil(Math.log2(Math.max(highest, 1024)));
+  // A recorded limit can be a little above its power of two, which must not double the axis.
+  if (unit.startsWith("bytes")) return 2 ** Math.ceil(Math.log2(Math.max(highest / 1.01, 1024)));
   const least = Math.max(highest, { percent: 10, seconds: 0.01 }[unit as string] ?? 1);
   const power = 10 ** Math.floor(Math.log10(least));
   return ([1, 2, 5].find((factor) => factor * power >= least) ?? 10) * power;
@@ -60,8 +82,9 @@ export function Plot({ title, lines, history, marks = [], pointer }: Props) {
   const last = values.length - 1;
   const timeAt = (at: number) => (history.start + at * history.step_s) * 1000;
   const markAt = (time: number) => `M${Math.min((time / 1000 - history.start) / history.step_s, last)} 0V100`;
+  const shownMarks = marks.filter((time) => time >= timeAt(0));
   const days = (history.step_s * last) / 86_400;
-  const tick = days > 300 ? date : days > 2 ? day : hourMinute;
+  const tick = days > 300 ? date : days > 1.5 ? day : hourMinute;
   const point = ({ currentTarget, clientX }: PointerEvent) => {
     const box = (currentTarget as Element).getBoundingClientRect();
     setPointed(Math.round(((clientX - box.left) / box.width) * last));
@@ -100,7 +123,7 @@ export function Plot({ title, lines, history, marks = [], pointer }: Props) {
             class="grid"
             d={`M0 0H${last}M0 50H${last}M0 100H${last}${pointed === undefined ? "" : `M${pointed} 0V100`}`}
           />
-          {marks.length > 0 && <path class="mark" d={marks.map(markAt).join("")} />}
+          {shownMarks.length > 0 && <path class="mark" d={shownMarks.map(markAt).join("")} />}
           {lines.map((line, at) => (
             <path key={line.label} class={`series-${at}`} d={trace(line.series.values, top)} />
           ))}

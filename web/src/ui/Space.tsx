@@ -14,16 +14,18 @@ type Item = Api["SpaceUse"];
 /** The servers warn this long before something is full. */
 const SOON_MS = 14 * 86_400_000;
 
+const isSoon = (time?: string | null) => !!time && Date.parse(time) - Date.now() < SOON_MS;
+
 export const MissingRecords = ({ servers }: { servers: string[] }) =>
   servers.length > 0 && (
     <p class="hint">{t("The records of {name} are missing: it does not answer.", { name: servers.join(", ") })}</p>
   );
 
-function Used({ item: { used_bytes, size_bytes, limit_bytes } }: { item: Item }) {
+function Used({ item: { used_bytes, size_bytes, limit_bytes, full_at } }: { item: Item }) {
   if (!size_bytes) return <span>{bytes(used_bytes)}</span>;
   return (
     <>
-      <Meter label="" used={used_bytes} total={size_bytes} format={bytes} />
+      <Meter label="" used={used_bytes} total={size_bytes} format={bytes} tone={isSoon(full_at) ? "warn" : undefined} />
       {!!limit_bytes && limit_bytes > size_bytes && (
         <p class="hint">{t("Grows by itself up to {size}", { size: bytes(limit_bytes) })}</p>
       )}
@@ -35,7 +37,8 @@ function Used({ item: { used_bytes, size_bytes, limit_bytes } }: { item: Item })
 export function UsedSpace({ id }: { id: string }) {
   const [item] = useGet<Api["SpaceList"]>(url("/v1/space", { id }), "once").data?.items ?? [];
   if (!item?.size_bytes) return <Nothing />;
-  return <Meter label="" used={item.used_bytes} total={item.size_bytes} format={bytes} />;
+  const tone = isSoon(item.full_at) ? "warn" : undefined;
+  return <Meter label="" used={item.used_bytes} total={item.size_bytes} format={bytes} tone={tone} />;
 }
 
 function growth({ growth_bytes_per_day: rate }: Item) {
@@ -51,9 +54,8 @@ function fullAt({ full_at, used_bytes, limit_bytes, growth_bytes_per_day }: Item
       <span class="muted">{typeof growth_bytes_per_day === "number" ? t("Not in sight") : t("Too early to say")}</span>
     );
   }
-  const isSoon = Date.parse(full_at) - Date.now() < SOON_MS;
   return (
-    <time dateTime={full_at} class={isSoon ? "badge warn" : undefined}>
+    <time dateTime={full_at} class={isSoon(full_at) ? "badge warn" : undefined}>
       {date(full_at)} ({relative(full_at)})
     </time>
   );
@@ -78,6 +80,9 @@ export function Space({ id, node }: { id?: string; node?: string }) {
                 [t("Full on"), fullAt],
               ]}
             />
+            {items.some((it) => it.kind === "share") && (
+              <p class="hint">{t("The file system needs a part of the share's size for itself.")}</p>
+            )}
             {items.length === 0 && <MissingRecords servers={unreachable} />}
           </>
         )}
@@ -99,6 +104,16 @@ const CONTENTS: Record<Api["ContentKind"], [label: Label, route?: string]> = {
   other: ["Outside the platform"],
 };
 
+function content({ kind, object }: Api["NodeContent"]) {
+  const [label, route = ""] = CONTENTS[kind];
+  if (!object) return t(label);
+  return (
+    <>
+      <Link to={route} item={object} /> <span class="muted">{t(label)}</span>
+    </>
+  );
+}
+
 export function ServerContents({ node }: { node: string }) {
   const loading = useAll<Api["NodeContent"]>(`/v1/nodes/${node}/contents`);
   return (
@@ -109,8 +124,7 @@ export function ServerContents({ node }: { node: string }) {
             label={t("What fills this server")}
             rows={rows}
             columns={[
-              [t("Kind"), (it) => t(CONTENTS[it.kind][0])],
-              [t("Name"), (it) => <Link to={CONTENTS[it.kind][1] ?? ""} item={it.object} />],
+              [t("Contents"), content],
               [t("Project"), (it) => projectLabel(it.project) || undefined],
               rows.some((it) => it.disk) && [t("Disk"), (it) => it.disk ?? t("System disk")],
               [t("Used"), (it) => bytes(it.used_bytes)],

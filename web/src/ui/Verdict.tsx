@@ -1,6 +1,7 @@
 // The verdict of a service: whether its clients are served, whatever its own phase says.
 import { city } from "../api/live";
 import type { Api, Named } from "../api/types";
+import { fillingOf } from "../health/incidents";
 import { type Label, t } from "../i18n";
 import { phase } from "../i18n/words";
 import { useStore } from "../store";
@@ -56,6 +57,24 @@ export function ServicePhase({ item, own }: { item: Named; own?: string }) {
         </span>
       ))}
     </span>
+  );
+}
+
+/** A service that will soon be full still works, so its badge does not show that. */
+export function Filling({ id }: { id: string }) {
+  const warnings = fillingOf(useStore(city)?.status.warnings ?? [], id);
+  if (warnings.length === 0) return null;
+  return (
+    <div class="notice warn">
+      <p>
+        <strong>{t("Running out of space")}</strong>
+      </p>
+      {warnings.map((warning) => (
+        <p key={warning.id} class="capitalised">
+          <Said text={warning.message} />
+        </p>
+      ))}
+    </div>
   );
 }
 

@@ -14,7 +14,7 @@ import { Empty, Loaded } from "./notices";
 import { Codes, type Fact, Facts, Link, PageHeader, Tabs, Time } from "./parts";
 import type { Column } from "./Table";
 import { grouped, type TabGroups } from "./tab-groups";
-import { hasVerdicts, ServicePhase, Verdict } from "./Verdict";
+import { Filling, hasVerdicts, ServicePhase, Verdict } from "./Verdict";
 
 type View<T> = (props: { item: T }) => ComponentChildren;
 
@@ -42,6 +42,8 @@ export interface Kind<T extends Named> extends Place {
   facts(item: T): Fact[];
   /** Above the tabs: what is wrong or in progress. */
   Notice?: View<T>;
+  /** Above the facts: what explains a fault. */
+  Lead?: View<T>;
   /** Below the facts. */
   Summary?: View<T>;
   tabs?(item: T): (Tab<T> | false)[];
@@ -88,6 +90,7 @@ function Summary<T extends Named>({ kind, item }: { kind: Kind<T>; item: T }) {
   const essentials = kind.essentials?.(item) ?? [];
   return (
     <>
+      {kind.Lead && <kind.Lead item={item} />}
       {essentials.some(Boolean) && (
         <div class="essentials">
           <Facts of={essentials} />
@@ -156,6 +159,7 @@ function Detail<T extends Named>({ kind, id, tab }: { kind: Kind<T>; id: string;
         <Actions of={kind.actions?.(item) ?? []} />
       </PageHeader>
       <Verdict item={item} own={kind.phase?.(item)} />
+      <Filling id={item.id} />
       {kind.Notice && <kind.Notice item={item} />}
       <Tabs label={item.name} tabs={links} />
       {open && <Tabs label={`${item.name}: ${open.title}`} tabs={open.tabs.map(linkTo)} look="lower" />}

@@ -1,6 +1,6 @@
 // Small building blocks of all screens.
 import type { ComponentChildren } from "preact";
-import { useEffect, useId } from "preact/hooks";
+import { useEffect, useId, useRef } from "preact/hooks";
 import { may } from "../api/access";
 import { session } from "../api/client";
 import type { Reference } from "../api/types";
@@ -166,9 +166,11 @@ interface MeterProps {
   used: number;
   total: number;
   format?(value: number): string;
+  /** Without it, only a nearly full meter warns. */
+  tone?: "warn";
 }
 
-export function Meter({ label, used, total, format = number }: MeterProps) {
+export function Meter({ label, used, total, format = number, tone }: MeterProps) {
   const share = total > 0 ? Math.min(used / total, 1) : 0;
   return (
     <div class="meter">
@@ -177,7 +179,7 @@ export function Meter({ label, used, total, format = number }: MeterProps) {
         {t("{used} of {total}", { used: format(used), total: total >= UNLIMITED ? "∞" : format(total) })}
       </span>
       <div class="track" aria-hidden="true">
-        <div class={share > 0.9 ? "fill full" : "fill"} style={{ width: `${share * 100}%` }} />
+        <div class={tone || share > 0.9 ? "fill full" : "fill"} style={{ width: `${share * 100}%` }} />
       </div>
     </div>
   );
@@ -195,9 +197,20 @@ interface TabLink {
 }
 
 export function Tabs({ label, tabs, look }: { label: string; tabs: TabLink[]; look?: "lower" }) {
+  const bar = useRef<HTMLElement>(null);
+  useEffect(() => {
+    let width = innerWidth;
+    // A phone's address bar changes the height while the user scrolls.
+    const onResize = () => {
+      if (innerWidth !== width) reveal(bar.current?.querySelector("[aria-current]") ?? null);
+      width = innerWidth;
+    };
+    addEventListener("resize", onResize);
+    return () => removeEventListener("resize", onResize);
+  }, []);
   if (tabs.length < 2) return null;
   return (
-    <nav class={look ? `tabs ${look}` : "tabs"} aria-label={label}>
+    <nav ref={bar} class={look ? `tabs ${look}` : "tabs"} aria-label={label}>
       {tabs.map((tab) => (
         <a
           key={tab.href}

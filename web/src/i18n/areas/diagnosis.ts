@@ -5,6 +5,7 @@ export const texts = {
   Activity: ["Atividade", "Actividad", "Δραστηριότητα"],
   "Likely cause": ["Causa provável", "Causa probable", "Πιθανή αιτία"],
   "See the evidence": ["Ver os indícios", "Ver los indicios", "Δείτε τα στοιχεία"],
+  "{field} set to {value}": ["{field} = {value}", "{field} = {value}", "{field} = {value}"],
   Median: ["Mediana", "Mediana", "Διάμεσος"],
   "95th percentile": ["Percentil 95", "Percentil 95", "95ο εκατοστημόριο"],
   Limit: ["Limite", "Límite", "Όριο"],

@@ -13,6 +13,22 @@ export const texts = {
     "Crece automáticamente hasta {size}",
     "Μεγαλώνει αυτόματα έως {size}",
   ],
+  "Running out of space": ["A ficar sem espaço", "Se queda sin espacio", "Ο χώρος εξαντλείται"],
+  "The file system needs a part of the share's size for itself.": [
+    "O sistema de ficheiros ocupa uma parte do tamanho da partilha.",
+    "El sistema de archivos ocupa una parte del tamaño del recurso compartido.",
+    "Το σύστημα αρχείων καταλαμβάνει ένα μέρος του κοινόχρηστου χώρου.",
+  ],
+  "No snapshot has been taken.": [
+    "Não foi criado nenhum instantâneo.",
+    "No se ha creado ninguna instantánea.",
+    "Δεν έχει ληφθεί κανένα στιγμιότυπο.",
+  ],
+  "Allocated is what replicas have reserved, of the part of a disk that they may use.": [
+    "A capacidade atribuída é a que as réplicas reservaram, da parte do disco que podem usar.",
+    "La capacidad asignada es la que las réplicas han reservado, de la parte del disco que pueden usar.",
+    "Δεσμευμένη είναι η χωρητικότητα που έχουν κρατήσει τα αντίγραφα, από το μέρος του δίσκου που μπορούν να χρησιμοποιούν.",
+  ],
   "What fills this server": ["O que ocupa este servidor", "Qué ocupa este servidor", "Τι γεμίζει αυτόν τον διακομιστή"],
   "Images and packages": ["Imagens e pacotes", "Imágenes y paquetes", "Εικόνες και πακέτα"],
   "Logs and history": ["Registos e histórico", "Registros e historial", "Αρχεία καταγραφής και ιστορικό"],
@@ -74,14 +90,15 @@ export const texts = {
     "vCPU de aplicaciones y bases de datos fuera de la cuota: {count}",
     "vCPU εφαρμογών και βάσεων δεδομένων εκτός ορίου: {count}",
   ],
+  "Other limits: {count}": ["Outros limites: {count}", "Otros límites: {count}", "Άλλα όρια: {count}"],
   "Use by month": ["Utilização por mês", "Uso por mes", "Χρήση ανά μήνα"],
   "Download as CSV": ["Transferir como CSV", "Descargar como CSV", "Λήψη ως CSV"],
-  "Recorded days": ["Dias registados", "Días registrados", "Καταγεγραμμένες ημέρες"],
-  "Busy processors": ["Processadores ocupados", "Procesadores ocupados", "Απασχολημένοι επεξεργαστές"],
+  "Busy CPUs": ["CPUs ocupados", "CPU ocupadas", "CPU σε χρήση"],
   "Requests per day": ["Pedidos por dia", "Solicitudes por día", "Αιτήματα ανά ημέρα"],
-  "Each figure is a mean. Memory and disk show what was used of what was allocated.": [
-    "Cada valor é uma média. A memória e o disco mostram o que foi usado do que estava atribuído.",
-    "Cada cifra es una media. La memoria y el disco muestran lo usado de lo asignado.",
-    "Κάθε τιμή είναι μέσος όρος. Η μνήμη και ο δίσκος δείχνουν πόσο χρησιμοποιήθηκε από όσο είχε δεσμευτεί.",
-  ],
+  "Each figure is a mean over the recorded days. vCPUs are those within the quota. Memory and disk show what was used of what was allocated.":
+    [
+      "Cada valor é uma média dos dias registados. Os vCPUs são os que contam para a quota. A memória e o disco mostram o que foi usado do que estava atribuído.",
+      "Cada cifra es una media de los días registrados. Las vCPU son las que cuentan para la cuota. La memoria y el disco muestran lo usado de lo asignado.",
+      "Κάθε τιμή είναι μέσος όρος των καταγεγραμμένων ημερών. Οι vCPU είναι όσες προσμετρώνται στο όριο. Η μνήμη και ο δίσκος δείχνουν πόσο χρησιμοποιήθηκε από όσο είχε δεσμευτεί.",
+    ],
 } satisfies Texts;

@@ -11,6 +11,11 @@ export const texts = {
     "Δεν έχει δημοσιευτεί καμία θύρα TCP ή UDP.",
   ],
   "Port in the container": ["Porta no contentor", "Puerto en el contenedor", "Θύρα στο κοντέινερ"],
+  "One port, or a range such as {example}.": [
+    "Uma porta, ou um intervalo como {example}.",
+    "Un puerto, o un intervalo como {example}.",
+    "Μία θύρα ή ένα εύρος όπως {example}.",
+  ],
   "Empty: a free one. Ports outside 20000 to 29999 need an operator.": [
     "Vazio: uma porta livre. As portas fora de 20000 a 29999 precisam de um operador.",
     "Vacío: uno libre. Los puertos fuera de 20000 a 29999 necesitan un operador.",

@@ -50,10 +50,10 @@ export const texts = {
     "Ανάπτυξη νεότερων commit στο παράθυρο ενημερώσεων",
   ],
   "Change the source": ["Alterar a origem", "Cambiar el origen", "Αλλαγή της πηγής"],
-  "The updates have the permissions of whoever changes the source last.": [
-    "As atualizações têm as permissões de quem alterar a origem por último.",
-    "Las actualizaciones tienen los permisos de quien cambie el origen por última vez.",
-    "Οι ενημερώσεις έχουν τα δικαιώματα όποιου αλλάξει τελευταίος την πηγή.",
+  "After you save, automatic updates run with your permissions.": [
+    "Depois de guardar, as atualizações automáticas são executadas com as suas permissões.",
+    "Después de guardar, las actualizaciones automáticas se ejecutan con sus permisos.",
+    "Μετά την αποθήκευση, οι αυτόματες ενημερώσεις εκτελούνται με τα δικαιώματά σας.",
   ],
   "If there is a newer version": [
     "Se houver uma versão mais recente",

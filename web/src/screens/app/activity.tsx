@@ -1,4 +1,5 @@
 // Why an application is slow or fails: its load and its databases' on one time axis, its pages, and their queries.
+import { Fragment } from "preact";
 import { useState } from "preact/hooks";
 import { may } from "../../api/access";
 import { url } from "../../api/client";
@@ -9,7 +10,7 @@ import { dateTime, number } from "../../i18n/format";
 import { href } from "../../route";
 import { History, Ranges, Unreachable } from "../../ui/History";
 import { Loaded, Said } from "../../ui/notices";
-import { FORMATS, linesOf, Plot } from "../../ui/Plot";
+import { FORMATS, linesOf, Plot, plotStart, since } from "../../ui/Plot";
 import { Section, Time } from "../../ui/parts";
 import { Table } from "../../ui/Table";
 import { Cause } from "./cause";
@@ -36,19 +37,24 @@ const milliseconds = (count: number) => FORMATS.seconds(count / 1000);
 function Timeline({ of }: { of: Diagnosis }) {
   const pointer = useState<number>();
   const marks = of.marks.map((mark) => Date.parse(mark.time));
-  const plots = (all: Plots, history: Api["History"], owner?: string) =>
-    all.map(([label, series]) => {
-      const title = owner ? `${t(label)} · ${owner}` : t(label);
+  const start = plotStart(of.load, ...of.databases.map(({ load }) => load));
+  const plots = (all: Plots, load: Api["History"]) => {
+    const history = since(load, start);
+    return all.map(([label, series]) => {
       const lines = linesOf(history, series);
-      return <Plot key={title} title={title} lines={lines} history={history} marks={marks} pointer={pointer} />;
+      return <Plot key={label} title={t(label)} lines={lines} history={history} marks={marks} pointer={pointer} />;
     });
+  };
   return (
     <>
       <div class="card one-axis">
         {plots(APP_PLOTS, of.load)}
-        {of.databases.flatMap(({ database, load }) =>
-          plots(DATABASE_PLOTS, load, t("database {name}", { name: database.name })),
-        )}
+        {of.databases.map(({ database, load }) => (
+          <Fragment key={database.id}>
+            <h3 class="caption">{t("database {name}", { name: database.name })}</h3>
+            {plots(DATABASE_PLOTS, load)}
+          </Fragment>
+        ))}
       </div>
       {of.marks.length > 0 && (
         <ul class="time-marks hint" aria-label={t("Releases and failovers")}>
@@ -77,13 +83,13 @@ function Pages({ app, of }: { app: App; of: Diagnosis }) {
     // The plots end with the last recorded step, and the newest requests are in the next two.
     const end = start + ((series[0]?.values.length ?? 0) + 2) * step_s;
     const counted = Date.parse(of.counted_since) / 1000 - 60;
-    const [since, until] = [Math.max(start, counted), end].map((seconds) => new Date(seconds * 1000).toISOString());
-    const filter = { grep: page.log_text, status, source: "router", since, until };
+    const [from, until] = [Math.max(start, counted), end].map((seconds) => new Date(seconds * 1000).toISOString());
+    const filter = { grep: page.log_text, status, source: "router", since: from, until };
     return <a href={url(href("apps", app.id, "log"), filter)}>{name}</a>;
   };
   return (
     <>
-      <Section title={t("Slowest pages")}>
+      <Section title={t("Slowest pages")} aside={<CountedSince of={of} />}>
         <Table
           label={t("Slowest pages")}
           rows={of.slow_pages}
@@ -96,7 +102,7 @@ function Pages({ app, of }: { app: App; of: Diagnosis }) {
           ]}
         />
       </Section>
-      <Section title={t("Failing pages")}>
+      <Section title={t("Failing pages")} aside={<CountedSince of={of} />}>
         <Table
           label={t("Failing pages")}
           rows={of.failing_pages}
@@ -107,27 +113,23 @@ function Pages({ app, of }: { app: App; of: Diagnosis }) {
             [t("Status"), (page) => page.status],
           ]}
         />
-        <CountedSince of={of} />
       </Section>
     </>
   );
 }
 
 const Queries = ({ title, of }: { title: string; of: Api["DatabaseDiagnosis"] }) => (
-  <>
-    <Table
-      label={title}
-      rows={of.slow_queries}
-      empty={t("No query took 250 ms or more.")}
-      columns={[
-        [t("Query"), (query) => <code class="breaks">{query.statement}</code>],
-        [t("Slow runs"), (query) => number(query.runs)],
-        [t("Mean"), (query) => milliseconds(query.mean_ms)],
-        [t("Longest"), (query) => milliseconds(query.longest_ms)],
-      ]}
-    />
-    <CountedSince of={of} />
-  </>
+  <Table
+    label={title}
+    rows={of.slow_queries}
+    empty={t("No query took 250 ms or more.")}
+    columns={[
+      [t("Query"), (query) => <code class="breaks">{query.statement}</code>],
+      [t("Slow runs"), (query) => number(query.runs)],
+      [t("Mean"), (query) => milliseconds(query.mean_ms)],
+      [t("Longest"), (query) => milliseconds(query.longest_ms)],
+    ]}
+  />
 );
 
 export function Activity({ item }: { item: App }) {
@@ -144,7 +146,7 @@ export function Activity({ item }: { item: App }) {
       {data?.databases.map((of) => {
         const title = t("Slowest queries of {name}", { name: of.database.name });
         return (
-          <Section key={of.database.id} title={title}>
+          <Section key={of.database.id} title={title} aside={<CountedSince of={of} />}>
             <Queries title={title} of={of} />
           </Section>
         );
@@ -160,7 +162,7 @@ export function DatabaseLoad({ item }: { item: Database }) {
   return (
     <>
       <History kind="database" id={item.id} onRange={setRange} />
-      <Section title={title}>
+      <Section title={title} aside={diagnosis.data && <CountedSince of={diagnosis.data} />}>
         <Loaded from={diagnosis}>{(data) => <Queries title={title} of={data} />}</Loaded>
       </Section>
     </>

@@ -23,7 +23,7 @@ export function Cause({ of, children }: { of?: Api["LikelyCause"] | null; childr
   );
 }
 
-export function CauseInSummary({ app }: { app: App }) {
+export function CauseInSummary({ item: app }: { item: App }) {
   const { data } = useGet<Api["AppDiagnosis"]>(`/v1/apps/${app.id}/diagnosis`);
   return (
     <Cause of={data?.cause}>

@@ -127,16 +127,16 @@ export const chooseRepository = (project: string, app: App | undefined, onSource
 const changeSource = (app: App) =>
   editing<App, GitValues & { updates: Api["AppUpdates"] }>(t("Change the source"), {
     title: `${t("Change the source")}: ${app.name}`,
-    intro: t("The updates have the permissions of whoever changes the source last."),
+    intro: t("After you save, automatic updates run with your permissions."),
     manual: MANUAL,
     read: pathOf(APPS, app),
     fields: ({ source }) => ({
+      ...gitFields(source?.git),
       updates: selectField(
         t("If there is a newer version"),
         Object.entries(UPDATES).map(([value, label]) => ({ value, text: t(label) })),
         source?.updates,
       ),
-      ...gitFields(source?.git),
     }),
     command: (changed) =>
       on(
@@ -180,7 +180,7 @@ export function SourceTab({ item }: { item: App }) {
       )}
       <Facts
         of={[
-          [t("Git repository"), <Codes of={[git?.url]} />],
+          [t("Git repository"), git ? <Codes of={[git.url]} /> : t("None")],
           !!git && [t("Branch"), <Codes of={[git.branch]} />],
           !!git?.path && [t("Directory or Compose file in the repository"), <Codes of={[git.path]} />],
           !!commit && [t("Git commit"), <Codes of={[commit]} />],

@@ -60,7 +60,7 @@ const publish = (app: App) =>
       inner: {
         label: t("Port in the container"),
         apiName: "target",
-        hint: t("For example: {example}", { example: "22, 10000-10010" }),
+        hint: t("One port, or a range such as {example}.", { example: "10000-10010" }),
       },
       protocol: selectField(t("Protocol"), [
         { value: "tcp", text: "TCP" },

@@ -51,7 +51,7 @@ function Timeline({ of }: { of: Diagnosis }) {
         {plots(APP_PLOTS, of.load)}
         {of.databases.map(({ database, load }) => (
           <Fragment key={database.id}>
-            <h3 class="caption">{t("database {name}", { name: database.name })}</h3>
+            <h3 class="capitalised">{t("database {name}", { name: database.name })}</h3>
             {plots(DATABASE_PLOTS, load)}
           </Fragment>
         ))}

@@ -29,6 +29,7 @@ fn fail_update(city: &FakeCity, phase: AppUpdatePhase) -> ResourceId {
         may_return_files: true,
         phase,
         ended_at: Timestamp(2),
+        is_admitted: true,
     });
     id
 }

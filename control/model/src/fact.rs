@@ -388,7 +388,8 @@ pub enum Report {
     },
     /// The codes of the sentences that the node currently reports about its workloads; replaces the previous ones.
     Codes(Codes),
-    /// The instance is about to get its application's data. The state records the restore point, unless a snapshot has.
+    /// The instance is about to get its application's data without a snapshot. The state records the restore point, unless an
+    /// attempt at a snapshot has, and admits the release.
     UpdateBegun(InstanceKey),
 }
 

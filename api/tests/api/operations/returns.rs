@@ -74,6 +74,7 @@ impl FailedUpdate {
             may_return_files: true,
             phase: AppUpdatePhase::Returning,
             ended_at: Timestamp(point.at.0 + 1000),
+            is_admitted: true,
         });
         city.cluster.reset(state);
 

@@ -17,3 +17,4 @@ mod quiet;
 mod releases;
 #[path = "../../../scheduler/tests/town/mod.rs"]
 mod town;
+mod unfinished_points;

@@ -2,7 +2,7 @@
 //! [decision 82](../../../../docs/decisions/0082-a-failed-update-returns.md).
 //!
 //! ```text
-//!   Running ─the release goes live─▶ no record
+//!   Running ─the release goes live, or ends before it is admitted─▶ no record
 //!      ├─▶ Returning ─▶ Returned
 //!      │       ▼
 //!      └────▶ Kept ─any release goes live─▶ no record
@@ -18,7 +18,7 @@ const TRIALS_KEPT: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppUpdate {
-    /// The release that has got the data.
+    /// The release that gets the data.
     pub release: u64,
     /// The restore point: a snapshot of this share, and the databases at the time `at`. Without a share, `snapshot` only
     /// identifies the point.
@@ -34,11 +34,14 @@ pub struct AppUpdate {
     pub phase: AppUpdatePhase,
     /// When the rollout ended; 0 while it runs.
     pub ended_at: Timestamp,
+    /// Whether the release may have the data. False while the snapshot is being taken: no node starts the release until the
+    /// state has recorded the snapshot's success or failure.
+    pub is_admitted: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppUpdatePhase {
-    /// The release is being rolled out, and may have written.
+    /// The release is being rolled out, and may have written if it is admitted.
     Running,
     /// The release has failed or was cancelled. Nothing starts until an operation has restored the point.
     Returning,

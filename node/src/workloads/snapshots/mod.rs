@@ -14,7 +14,7 @@ use futures::future::{BoxFuture, join_all, try_join_all};
 use scp_backend::{ClusterError, requests::GetUnchangedSince};
 use scp_model::{
     Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Subject, Text, Timestamp, Unit, VmId,
-    app::{InstanceKey, status::Job},
+    app::{InstanceKey, status::Job, update::AppUpdatePhase},
     fact::ReportBatch,
     vm::{VmPhase, snapshot::SnapshotConsistency},
     volume::{
@@ -52,6 +52,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout of the snapshot taken before a release is deployed. It is half of the time for which the router
 /// holds an application's requests.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
+/// For how long that snapshot is attempted again from level 5 on. It outlasts the failover after a lost server.
+const RELEASE_RETRY_FOR: Duration = Duration::from_secs(60);
 /// How long an update waits for its databases to count their writes. One that has not is restored if the update fails.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -283,10 +285,21 @@ impl Snapshots {
         Ok(answer.index)
     }
 
+    /// Returns when the instance may have its application's data.
+    pub(crate) async fn before_merge(&self, key: InstanceKey) -> io::Result<()> {
+        self.record_point(key).await?;
+
+        // The state withdraws an update that ends during its snapshot, and then starts the live release again.
+        if self.proposer.published.state().instance(key).is_none() {
+            return Err(failed("the instance was removed meanwhile"));
+        }
+        Ok(())
+    }
+
     /// Records the restore point if this instance is the first to merge a new package into a persistent
     /// application's files, or runs a migration. If the snapshot fails, the release continues, but only after the failure is
     /// recorded, because a later attempt would capture already merged files.
-    pub(crate) async fn before_merge(&self, key: InstanceKey) -> io::Result<()> {
+    async fn record_point(&self, key: InstanceKey) -> io::Result<()> {
         let state = self.proposer.published.state();
         let Some((share, owner)) = due_before_merge(&state, key) else { return Ok(()) };
         if state.level >= Level::FIFTH
@@ -306,7 +319,20 @@ impl Snapshots {
             return Ok(());
         };
 
-        let taken = timeout(RELEASE_TIMEOUT, self.take(None, &[share], owner)).await;
+        let started = Instant::now();
+        let taken = loop {
+            let taken = timeout(RELEASE_TIMEOUT, self.take(None, &[share], owner)).await;
+            let now = self.proposer.published.state();
+            if now.instance(key).is_none() {
+                return Ok(());
+            }
+            if matches!(taken, Ok(Ok(_))) || started.elapsed() >= RELEASE_RETRY_FOR || !may_retry(&now, share)
+            {
+                break taken;
+            }
+            sleep(RETRY_INTERVAL).await;
+        };
+
         if !matches!(taken, Ok(Ok(Some(_)))) {
             tracing::warn!(app = %key.app, ?taken, "a release continues without a snapshot");
             let mut reports =
@@ -363,8 +389,18 @@ fn due_before_merge(state: &State, key: InstanceKey) -> Option<(Option<ResourceI
 
     // The kept data of a failed update is no restore point.
     let is_recorded = status.update.is_some_and(|update| update.release == next || update.has_kept_data());
-    let is_due = instance.release == next && (is_merge || is_migration) && !has_snapshot && !is_recorded;
+    // A server that was lost or restarted during the snapshot has left the point unfinished.
+    let is_unfinished = status.update_in(AppUpdatePhase::Running).is_some_and(|update| !update.is_admitted);
+    let lacks_point = is_unfinished || !(has_snapshot || is_recorded);
+    let is_due = instance.release == next && (is_merge || is_migration) && lacks_point;
     is_due.then_some((share, owner))
+}
+
+/// Whether another attempt at a release's snapshot is useful. Below level 5 no update returns to it by itself.
+fn may_retry(state: &State, share: ResourceId) -> bool {
+    let has_room =
+        state.storage.volumes.get(&share).is_some_and(|status| status.snapshots.len() < SNAPSHOTS_MAX);
+    state.level >= Level::FIFTH && has_room
 }
 
 fn volume_reports(volumes: &[ResourceId], id: ImageId, report: &SnapshotReport) -> Vec<Report> {

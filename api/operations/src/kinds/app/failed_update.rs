@@ -258,6 +258,7 @@ mod tests {
             may_return_files: false,
             phase: AppUpdatePhase::Returning,
             ended_at: Timestamp(2),
+            is_admitted: true,
         };
         let mut plan = Plan {
             app: id,

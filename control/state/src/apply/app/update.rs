@@ -4,6 +4,7 @@
 //! - Data returns by itself only if the restore point has all of it, and only the failed release could write since. A database
 //!   that is unchanged needs neither.
 //! - No instance is placed while it returns, and the live release does not serve data that was kept.
+//! - A release that ends before it is admitted has not had the data, and never gets it. The live release simply starts again.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -89,6 +90,10 @@ impl State {
         self.level >= Level::FIFTH
             && status.live.is_some()
             && next.is_some_and(|next| next.code.is_some() && status.needs_migration(next))
+    }
+
+    fn running_update(&self, app: ResourceId) -> Option<AppUpdate> {
+        self.app(app)?.status.update_in(AppUpdatePhase::Running)
     }
 
     /// The update whose return is due, and has no operation yet.
@@ -233,7 +238,7 @@ fn runs_live_release(app: AppRecord<'_>) -> bool {
 
 impl Change<'_> {
     /// Records the restore point of a rollout. Its node begins the snapshot after the live release has stopped, and before
-    /// the next one starts.
+    /// the next one starts. Another attempt replaces the point, unless the release is admitted.
     pub(in crate::apply) fn begin_update(
         &mut self,
         share: Option<ResourceId>,
@@ -245,7 +250,9 @@ impl Change<'_> {
         let Some(app) = state.app(id) else { return };
         let Some(release) = app.status.releases.get(&live) else { return };
         let is_rolling_out = app.status.live == Some(live) && app.status.next == Some(next);
-        if state.level < Level::FIFTH || !is_rolling_out || app.status.has_kept_data() {
+        let is_admitted =
+            app.status.update_in(AppUpdatePhase::Running).is_some_and(|update| update.is_admitted);
+        if state.level < Level::FIFTH || !is_rolling_out || is_admitted || app.status.has_kept_data() {
             return;
         }
 
@@ -265,22 +272,37 @@ impl Change<'_> {
             may_return_files,
             phase: AppUpdatePhase::Running,
             ended_at: Timestamp(0),
+            is_admitted: false,
         });
     }
 
-    /// Records an update that has begun no snapshot: the application has no share, or the share refused it.
+    /// Admits the release whose restore point is this snapshot, which has just been taken.
+    pub(in crate::apply) fn point_taken(&mut self, snapshot: ImageId, owner: SnapshotOwner) {
+        let SnapshotOwner::Release { app, .. } = owner else { return };
+        if let Some(update) = self.state.running_update(app).filter(|update| update.snapshot == snapshot) {
+            self.app_status(app).update = Some(AppUpdate { is_admitted: true, ..update });
+        }
+    }
+
+    /// Admits a release without a snapshot: the application has no share, or the snapshot has failed.
     pub(in crate::apply) fn update_begun(&mut self, node: NodeId, key: InstanceKey) {
         let Some((app, instance)) = self.state.app(key.app).zip(self.state.instance(key)) else { return };
         let Some(live) = app.status.live else { return };
         let Some(release) = app.status.releases.get(&live) else { return };
-        if instance.node != node || app.status.update_in(AppUpdatePhase::Running).is_some() {
+        if instance.node != node {
             return;
         }
 
+        let next = instance.release;
         let share = release.template.shares().next();
-        let owner = SnapshotOwner::Release { app: key.app, live, next: instance.release };
-        let point = ImageId(derived_id(key.app.0, &key.epoch.0.to_string()).0);
-        self.begin_update(share, point, owner);
+        if self.state.running_update(key.app).is_none() {
+            let point = ImageId(derived_id(key.app.0, &key.epoch.0.to_string()).0);
+            self.begin_update(share, point, SnapshotOwner::Release { app: key.app, live, next });
+        }
+
+        if let Some(update) = self.state.running_update(key.app).filter(|update| update.release == next) {
+            self.app_status(key.app).update = Some(AppUpdate { is_admitted: true, ..update });
+        }
     }
 
     /// Notes a connection through the API, whose client may write to a database. Its update then keeps the data.
@@ -336,6 +358,9 @@ impl Change<'_> {
         let state = &*self.state;
         let Some(app) = state.app(id) else { return };
         let Some(update) = app.status.update_in(AppUpdatePhase::Running) else { return };
+        if !update.is_admitted {
+            return self.withdraw_update(id, update);
+        }
 
         let live = app.status.live.and_then(|live| app.status.releases.get(&live));
         let may_return = update.may_return
@@ -353,6 +378,29 @@ impl Change<'_> {
         let phase = if returns { AppUpdatePhase::Returning } else { AppUpdatePhase::Kept };
         let ended_at = self.now();
         self.app_status(id).update = Some(AppUpdate { may_return, phase, ended_at, ..update });
+    }
+
+    /// Removes an update that has changed nothing, with its unfinished snapshot. The instances that wait for that snapshot
+    /// go too, because the release command of a cancelled release would otherwise start without a restore point.
+    fn withdraw_update(&mut self, id: ResourceId, update: AppUpdate) {
+        let status = self.app_status(id);
+        status.update = None;
+
+        let waiting: Vec<InstanceKey> = status
+            .instances
+            .iter()
+            .filter(|(_, instance)| instance.release == update.release && instance.job.merges())
+            .map(|(epoch, _)| InstanceKey { app: id, epoch: *epoch })
+            .collect();
+        for key in waiting {
+            self.remove_instance(key);
+        }
+
+        if let Some(share) = update.share
+            && let Some(volume) = self.state.storage.volumes.get_mut(&share)
+        {
+            volume.snapshots.retain(|snapshot| snapshot.id != update.snapshot);
+        }
     }
 
     /// Gives up the return of a failed update, if one is due.

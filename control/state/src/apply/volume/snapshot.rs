@@ -231,6 +231,11 @@ impl Change<'_> {
                     snapshot.at = at;
                 }
                 snapshot.is_taken = !snapshot.holders.is_empty();
+
+                if snapshot.is_taken {
+                    let owner = snapshot.owner;
+                    self.point_taken(id, owner);
+                }
             }
             (&SnapshotReport::Held { replica, is_held }, Some(index))
                 if status.snapshots[index].is_taken

@@ -34,7 +34,6 @@ use scp_state::{
     feasibility,
 };
 
-pub use self::archived_log::LOG_NOT_ARCHIVED;
 use crate::{
     Round,
     board::{Board, Slot},

@@ -33,7 +33,6 @@ mod test_restore;
 mod transfer;
 mod verify;
 
-pub use archive::LOG_NOT_ARCHIVED;
 pub(crate) use archive::request_archive;
 pub(crate) use catch_up::catch_up;
 pub use chain::{Chain, ChainFile, ChainRange, OutOfRange};

@@ -59,8 +59,7 @@ mod witness;
 
 pub use admission::BoundLogin;
 pub use backup::{
-    ArchiveListing, BackupFolders, Chain, ChainFile, ChainRange, FetchedBackup, LOG_NOT_ARCHIVED, OutOfRange,
-    sealed,
+    ArchiveListing, BackupFolders, Chain, ChainFile, ChainRange, FetchedBackup, OutOfRange, sealed,
 };
 pub use driver::{Config, Databases};
 pub use paths::Paths;

@@ -273,11 +273,3 @@ fn log_outcome(command: &Command, answer: Result<Answer, scp_codec::CodecError>)
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_scheduler_recognises_a_primarys_report_of_an_unarchived_log() {
-        assert_eq!(scp_scheduler::apps::LOG_NOT_ARCHIVED, scp_database::LOG_NOT_ARCHIVED);
-    }
-}

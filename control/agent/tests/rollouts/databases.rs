@@ -5,11 +5,10 @@ use std::sync::Arc;
 use scp_model::{
     Command, OperationId, Report, ResourceId, Subject,
     app::{Binding, status::ReleasePhase},
-    database::{BACKUP_FAULT, Database, DatabaseStatus, Engine},
+    database::{BACKUP_FAULT, Database, DatabaseStatus, Engine, LOG_NOT_ARCHIVED},
     operation::{ChangeOperation, OperationChange, OperationKind, Work, Workflow},
     resource::Spec,
 };
-use scp_scheduler::apps::LOG_NOT_ARCHIVED;
 
 use crate::{
     city::{ControlPlane, KEY, SHOP},

@@ -280,6 +280,8 @@ pub struct Backup {
 pub const ASIDE_MAX: usize = 10;
 /// The start of a primary's message while its backups fail.
 pub const BACKUP_FAULT: &str = "its backup needs attention";
+/// Part of that message while the log is not archived. The scheduler then begins no update of the database's applications.
+pub const LOG_NOT_ARCHIVED: &str = "its log is not archived";
 /// How far back a database can be restored.
 pub const BACKUP_RETENTION_MS: u64 = 7 * 24 * 3600 * 1000;
 

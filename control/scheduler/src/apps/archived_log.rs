@@ -7,14 +7,12 @@ use scp_model::{
     Kind, Level, ResourceId, ResourceKey, Subject,
     app::{status::ReleasePhase, update::AppUpdatePhase},
     command::AppStep,
-    database::DatabaseStatus,
+    database::{DatabaseStatus, LOG_NOT_ARCHIVED},
 };
 
 use super::Plan;
 use crate::texts;
 
-/// The words with which a primary's message reports this fault. They must equal the database driver's.
-pub const LOG_NOT_ARCHIVED: &str = "its log is not archived";
 /// How long an update waits for the archive. A primary tries again every ten seconds.
 const ARCHIVE_WAIT_MS: u64 = 45_000;
 /// A release's message is clipped, and must have room for the command after the cause.

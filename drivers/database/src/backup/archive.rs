@@ -2,7 +2,10 @@
 
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
-use scp_model::{ResourceId, Timestamp, database::Backup};
+use scp_model::{
+    ResourceId, Timestamp,
+    database::{Backup, LOG_NOT_ARCHIVED},
+};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -17,8 +20,6 @@ use crate::{
     paths::running,
 };
 
-/// The scheduler finds these words in a primary's message, and then begins no update of its applications.
-pub const LOG_NOT_ARCHIVED: &str = "its log is not archived";
 pub(super) const BACKLOG_POLL: Duration = Duration::from_secs(2);
 /// Name of the file that requests archiving. A file is used because requests arrive in another process, the
 /// gateway.

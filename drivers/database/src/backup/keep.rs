@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use scp_model::{
     NodeId, Timestamp,
     database::{
-        self, Backup,
+        self, Backup, LOG_NOT_ARCHIVED,
         endpoint::NodeAddress,
         upgrade::{Period, UpgradeReport},
     },
@@ -22,7 +22,7 @@ use tokio::{
     task::AbortHandle,
 };
 
-use super::{BackupStores, LOG_NOT_ARCHIVED, Rehearsal, catalog::Catalog, remote::Kept};
+use super::{BackupStores, Rehearsal, catalog::Catalog, remote::Kept};
 use crate::engine::{Engine, Site};
 
 /// Interval between log archives, which bounds the data lost if all members of a database are lost.

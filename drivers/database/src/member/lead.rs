@@ -4,7 +4,7 @@ use std::{io, sync::atomic::Ordering};
 
 use scp_model::{
     database::{
-        BACKUP_FAULT, Backup,
+        BACKUP_FAULT, Backup, LOG_NOT_ARCHIVED,
         followers::{Asked, Followers, News, ReplicationSpec, ReplicationStatus},
         upgrade::UpgradePhase,
     },
@@ -38,9 +38,7 @@ fn defers_backups(since_restore: Duration, wanted: &ReplicationSpec<'_>) -> bool
 /// An urgent warning displaces that of the backups, unless the log is not archived: updates of applications depend on that.
 fn with_backup_warning(urgent: Option<String>, of_backups: Option<String>) -> Option<String> {
     match (urgent, of_backups) {
-        (Some(urgent), Some(fault)) if fault.contains(backup::LOG_NOT_ARCHIVED) => {
-            Some(format!("{fault}; {urgent}"))
-        }
+        (Some(urgent), Some(fault)) if fault.contains(LOG_NOT_ARCHIVED) => Some(format!("{fault}; {urgent}")),
         (urgent, of_backups) => urgent.or(of_backups),
     }
 }
@@ -265,7 +263,7 @@ mod tests {
     #[test]
     fn no_warning_hides_that_the_log_is_not_archived() {
         let beside_disk = |fault: &str| with_backup_warning(Some("full".into()), Some(fault.into())).unwrap();
-        assert_eq!(beside_disk(backup::LOG_NOT_ARCHIVED), "its log is not archived; full");
+        assert_eq!(beside_disk(LOG_NOT_ARCHIVED), "its log is not archived; full");
         assert_eq!(beside_disk("a test restore failed"), "full");
     }
 

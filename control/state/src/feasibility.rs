@@ -172,7 +172,14 @@ pub fn obstacle_of_job(
     // Ignore existing allocations for the job that stages a release's files. Otherwise an application on a
     // full server could not be pushed.
     let room = if job == Job::Stage { Room { free: room.offered, ..room } } else { room };
+
+    // A build's result is a new image, which gets the application's data class only once it is stored.
+    let ban_of_result = || match job {
+        Job::Build => ban_of_new_image(state, state.app(app)?.resource.project?, Visibility::Private, node),
+        Job::Web(_) | Job::Release | Job::Stage | Job::Task(_) => None,
+    };
     ban_of_app(state, app, node)
+        .or_else(ban_of_result)
         .or_else(refused)
         .or_else(|| lack(state, &template.program, needs, node, room))
 }

@@ -67,12 +67,44 @@ impl State {
     fn image_part(&self, id: ImageId) -> Option<Part> {
         let image = self.compute.images.get(&id).filter(|image| !image.is_built_root())?;
         let is_public = image.visibility == Visibility::Public;
-        let class = self.class_of(Subject::Image(id)).or_else(|| is_public.then_some(DataClass::Public));
+        let mut class = self.class_of(Subject::Image(id)).or_else(|| is_public.then_some(DataClass::Public));
+        if class.is_none() && image.is_archive {
+            class = self.class_of_package(id, image.project);
+        }
         let class_at_origin = self.compute.origins.get(&id).and_then(|origin| origin.class);
 
         // `None` already stands for the project's most sensitive class, so the origin cannot raise it.
         let class = if class.is_some() { class.max(class_at_origin) } else { None };
         Some(Part { project: image.project, class })
+    }
+
+    /// The data class of a package or a build's result: the most sensitive one of the applications whose releases use it.
+    /// `None` unless all of them are in `project` and declare a class.
+    fn class_of_package(&self, archive: ImageId, project: ProjectId) -> Option<DataClass> {
+        // Fast path: few applications declare a class, and the search below reads every release.
+        let uses_archive = |subject: &Subject| {
+            let Subject::Resource(ResourceKey { kind: Kind::App, id }) = *subject else { return false };
+            self.packages_of(id).any(|package| package == archive)
+        };
+        if !self.residency.data_classes.keys().any(uses_archive) {
+            return None;
+        }
+
+        let mut strictest = None;
+        for (id, _) in self.releases_using(archive) {
+            let app = Subject::Resource(ResourceKey { kind: Kind::App, id });
+            if self.project_of(app) != Some(project) {
+                return None;
+            }
+            strictest = strictest.max(Some(self.class_of(app)?));
+        }
+        strictest
+    }
+
+    /// The packages of an application's releases, and the results of their builds.
+    fn packages_of(&self, app: ResourceId) -> impl Iterator<Item = ImageId> {
+        let releases = self.apps.statuses.get(&app).into_iter().flat_map(|status| status.releases.values());
+        releases.flat_map(|release| std::iter::once(release.template.package).chain(release.code))
     }
 
     /// The owners and classes of a volume's data, whether or not the volume exists yet.
@@ -135,11 +167,12 @@ impl State {
         part(id).into_iter().chain(source.and_then(|source| part(source.of))).collect()
     }
 
-    /// Whose data an application's instances handle: that of its databases and shares.
+    /// Whose data an application's instances handle: that of its packages, databases and shares.
     pub(crate) fn parts_of_app(&self, id: ResourceId) -> Vec<Part> {
         let key = ResourceKey { kind: Kind::App, id };
         let Some(app) = self.resources.get(&key) else { return Vec::new() };
-        let own = app.project.map(|project| Part { project, class: self.class_of(Subject::Resource(key)) });
+        let class = self.class_of(Subject::Resource(key));
+        let own = app.project.map(|project| Part { project, class });
 
         let used = app.spec.uses().into_iter().flat_map(|used| match used.kind {
             Kind::Database => self.parts_of_database(used.id),
@@ -147,9 +180,14 @@ impl State {
             _ => Vec::new(),
         });
 
-        // The application's package declares no data class, so it has the project's most sensitive one.
-        let package = app.project.map(|project| Part { project, class: None });
-        own.into_iter().chain(package).chain(used).collect()
+        let mut parts: Vec<Part> = own.into_iter().chain(used).collect();
+
+        // A package that another application uses too may be more sensitive than the declared class.
+        if class.is_some() {
+            let packages: BTreeSet<ImageId> = self.packages_of(id).collect();
+            parts.extend(packages.into_iter().filter_map(|package| self.image_part(package)));
+        }
+        parts
     }
 
     /// The owners of a holding's data; empty if it belongs to the city, or its owner has deleted it.

@@ -11,7 +11,7 @@ use scp_api_core::{
 };
 use scp_client::signed::{self, Said};
 use scp_model::{
-    Command, Country, Kind, ProjectId, ResourceKey, Subject, Timestamp,
+    Command, Country, Kind, Level, ProjectId, ResourceKey, Subject, Timestamp,
     command::{ConfirmErasure, SetController, SetDataClass, SetDataRules, SetLegalBasis},
     compliance::residency::{DataClass, DataRules, LegalBasis, Policy},
     tenancy::Project,
@@ -128,7 +128,10 @@ pub(crate) async fn set_data_class(
         }
         "volume" => resource(Kind::Volume),
         "database" => resource(Kind::Database),
-        "app" => resource(Kind::App),
+        "app" => {
+            call.needs_level(Level::FIFTH)?;
+            resource(Kind::App)
+        }
         _ => return Err(Problem::invalid_field("kind", "is vm, image, volume, database or app")),
     };
 

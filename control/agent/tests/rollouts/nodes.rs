@@ -2,13 +2,13 @@
 
 use scp_agent::{network::node_network, routing::routing};
 use scp_model::{
-    Actor, Command, NodeId, ResourceId,
+    Actor, Command, NodeId, Rejection, ResourceId, Subject,
     app::{
         Scale,
         status::{Job, ReleasePhase, TaskPhase},
     },
-    command::{DrainNode, SetDataRules, SetNodeSchedulable, UpdateNode},
-    compliance::residency::{DataRules, Policy},
+    command::{DrainNode, SetDataClass, SetDataRules, SetNodeSchedulable, UpdateNode},
+    compliance::residency::{DataClass, DataRules, Policy},
     health::impact::Departure,
     network::spec::ExternalNetwork,
     node::NodeProfile,
@@ -19,7 +19,11 @@ use scp_model::{
     },
 };
 
-use crate::{city::ControlPlane, releases::run_task, town::PROJECT};
+use crate::{
+    city::{ControlPlane, KEY},
+    releases::run_task,
+    town::PROJECT,
+};
 
 fn name_of(city: &ControlPlane, node: Option<NodeId>) -> String {
     city.town.node_name(node.expect("it has a node")).to_owned()
@@ -240,15 +244,46 @@ fn the_routers_address_leaves_a_lost_or_drained_node_and_does_not_move_back() {
     assert_ne!(report(&second, UplinkState::Working), third);
 }
 
-#[test]
-fn instances_packages_and_routes_leave_a_country_that_a_rule_excludes() {
-    let mut city = three();
+/// Moves n3 to another country.
+fn move_abroad(city: &mut ControlPlane) -> NodeId {
     let node = city.town.node("n3");
     let country = "GB".parse().expect("a country");
     let profile = NodeProfile { country, ..city.town.state.nodes[&node].profile.clone() };
     city.town
         .propose(Actor::Node(node), Command::UpdateNode(Box::new(UpdateNode { node, profile })))
         .expect("it moves");
+    node
+}
+
+#[test]
+fn a_public_application_runs_where_its_projects_other_data_may_not_be() {
+    let mut city = ControlPlane::of(&["n1", "n2", "n3"]);
+    move_abroad(&mut city);
+    let clauses = vec!["personal:home".parse().expect("a clause")];
+    let rules =
+        DataRules { classes: [DataClass::Public, DataClass::Personal].into(), policy: Policy { clauses } };
+    city.ask(Command::SetDataRules(Box::new(SetDataRules { project: PROJECT, rules, moves_data: true })));
+    city.create(|app| {
+        app.scale = Scale { min: 3, max: 3 };
+        app.template.program.needs_build = true;
+    });
+    assert!(!city.serving().contains(&"n3"));
+
+    let classify = |class| Command::SetDataClass(SetDataClass { subject: Subject::Resource(KEY), class });
+    city.ask(classify(Some(DataClass::Public)));
+    city.settle();
+    city.push(&[]);
+    city.settle();
+    assert!(city.status().live == Some(2) && city.serving().contains(&"n3"), "{:?}", city.serving());
+    assert!(city.town.state.misplaced(city.town.now).is_empty());
+
+    assert!(matches!(city.town.lead(classify(None)), Err(Rejection::DataMisplaced { .. })));
+}
+
+#[test]
+fn instances_packages_and_routes_leave_a_country_that_a_rule_excludes() {
+    let mut city = three();
+    let node = move_abroad(&mut city);
 
     let clauses = vec!["internal:home".parse().expect("a clause")];
     let rules =

@@ -17,8 +17,8 @@ pub struct SetDataRules {
     pub moves_data: bool,
 }
 
-/// Sets the data class of one VM, volume, database or image; `None` uses the project's data class. Refused if
-/// the project does not have that data class, or if it forbids the object's current location.
+/// Sets the data class of one VM, volume, database, image or application; `None` uses the project's data class.
+/// Refused if the project does not have that data class, or if it forbids the object's current location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetDataClass {
     pub subject: Subject,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    EventKind, ProjectId, Rejection, Subject, Timestamp,
+    EventKind, Level, ProjectId, Rejection, Subject, Timestamp,
     command::{SetDataClass, SetDataRules, SetLegalBasis},
     compliance::residency::{CLAUSES_MAX, DataRules, Residency},
     rejection::MISPLACED_NAMED_MAX,
@@ -173,7 +173,11 @@ fn project_of(state: &State, subject: Subject) -> Option<ProjectId> {
         Subject::Image(id) => state.compute.images.get(&id).map(|image| image.project),
         Subject::Resource(key) => {
             let resource = state.resources.get(&key)?;
-            let holds_data = matches!(resource.spec, Spec::Volume(_) | Spec::Database(_));
+            let holds_data = match resource.spec {
+                Spec::Volume(_) | Spec::Database(_) => true,
+                Spec::App(_) => state.level >= Level::FIFTH,
+                _ => false,
+            };
             if holds_data { resource.project } else { None }
         }
         Subject::City

@@ -2,8 +2,9 @@
 
 use std::{fmt::Display, ops::RangeInclusive, str::FromStr};
 
+use any_ascii::any_ascii;
 use scp_client::v1::{InvalidField, Problem};
-use scp_model::{Name, NodeId, Text};
+use scp_model::{Name, NodeId, Text, name::NAME_BYTES_MAX};
 use uuid::Uuid;
 
 use crate::texts;
@@ -87,7 +88,7 @@ impl Invalid {
     /// Validates the name of a new object. Refuses a name that looks like an id, because it would be mistaken
     /// for one.
     pub fn name(&mut self, field: &str, text: &str) -> Option<Name> {
-        let name = self.take(field, Name::new(text))?;
+        let name = self.take(field, parse_name(text))?;
         let like_id = Uuid::try_parse(text).is_ok() || NodeId::from_str(text).is_ok();
         self.check(!like_id, field, texts::looks_like_id_choose_name());
         Some(name)
@@ -127,7 +128,50 @@ impl Invalid {
     }
 }
 
+/// Parses a name that a user has chosen. The error suggests a similar valid one.
+fn parse_name(text: &str) -> Result<Name, Unusable> {
+    Name::new(text).map_err(|error| Unusable {
+        why: Text::of(&error),
+        remedy: similar_name(text).map(|name| texts::name_suggested(&name)),
+    })
+}
+
+/// The same for a request that has no other field to validate.
+pub fn new_name(text: &str) -> Result<Name, Problem> {
+    parse_name(text).map_err(|cause| Problem::invalid(vec![cause.of_field("name".into())]))
+}
+
+/// The text's words in lower-case ASCII, joined by hyphens.
+fn similar_name(text: &str) -> Option<Name> {
+    let ascii = any_ascii(text).to_ascii_lowercase();
+    let words = ascii.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let mut joined = words.collect::<Vec<_>>().join("-");
+    joined.truncate(NAME_BYTES_MAX);
+    Name::new(joined.trim_end_matches('-')).ok()
+}
+
 /// Unwraps a collected value, which is always present after `finish`.
 pub fn valid<T>(value: Option<T>) -> T {
     value.expect("a value that is missing has its reason among the invalid fields, which were told")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_name_comes_with_a_similar_valid_one() {
+        for (typed, suggested) in [
+            ("Obras Públicas", Some("obras-publicas")),
+            ("Educac\u{327}a\u{303}o / Cultura ", Some("educacao-cultura")),
+            ("Δημόσια Έργα", Some("dimosia-erga")),
+            ("-web", Some("web")),
+            ("?!", None),
+            ("", None),
+        ] {
+            let refusal = new_name(typed).expect_err("it is no name");
+            let remedy = refusal.invalid[0].remedy.as_ref().map(ToString::to_string);
+            assert_eq!(remedy, suggested.map(|name| format!("Use a name such as {name}")), "{typed}");
+        }
+    }
 }

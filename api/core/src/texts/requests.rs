@@ -10,6 +10,7 @@ scp_model::catalogue! {
     city_role(role) = "the city role {role}";
 
     looks_like_id_choose_name() = "looks like an id; choose a name that does not";
+    name_suggested(name) = "Use a name such as {name}";
     must_be_between(min, max) = "must be between {min} and {max}";
 
     city_did_not_answer_in_time() = "the city did not answer in time";

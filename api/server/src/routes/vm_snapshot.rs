@@ -4,6 +4,7 @@ use axum::extract::Path;
 use scp_api_core::{
     authorize::{Action, Scope},
     call::{Answer, Call},
+    invalid::new_name,
 };
 use scp_model::{
     Command, Name, OperationId, Subject, VmId,
@@ -77,7 +78,7 @@ pub(crate) async fn create_vm_snapshot(
     let vm = vm.id;
     may_snapshot(&call, project)?;
 
-    let name = Name::new(body.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
+    let name = new_name(&body.name)?;
     let id = OperationId(call.made_id());
     let earlier = if call.state.operations.get(id).is_none() { call.repeated() } else { None };
     match earlier {

@@ -4,11 +4,12 @@ use async_trait::async_trait;
 use scp_api_core::{
     authorize::{Action, Scope},
     call::Call,
+    invalid::new_name,
     run::Run,
 };
 use scp_client::v1::Problem;
 use scp_model::{
-    Name, Subject,
+    Subject,
     operation::{OperationKind, Workflow},
 };
 use scp_workflow::{Request, push::AppPush};
@@ -33,7 +34,7 @@ pub(crate) fn admit(call: &Call, push: &mut AppPush) -> Result<Workflow, Problem
     let project = call.project_for(Action::ResourceManage, push.project.as_deref())?.id;
     call.may(Action::ResourceManage, Scope::Project(project))?;
     push.project = Some(project.to_string());
-    let name = Name::new(&push.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
+    let name = new_name(&push.name)?;
 
     // List the package among the operation's files, so that it is not deleted during a long import.
     let files =

@@ -14,6 +14,7 @@ use futures::future::join_all;
 use scp_api_core::{
     authorize::{Action, Scope},
     call::{Answer, Call},
+    invalid::new_name,
 };
 use scp_backend::{
     ClusterError,
@@ -96,7 +97,7 @@ pub(crate) async fn add_backup_target(
     Body(body): Body<v1::BackupTargetSet>,
 ) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
-    let name = Name::new(name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
+    let name = new_name(&name)?;
     setup::set_up(call, name, body, Intent::Add).await
 }
 

@@ -4,13 +4,13 @@ use axum::{extract::Path, http::StatusCode};
 use scp_api_core::{
     authorize::{Action, Scope},
     call::{Answer, Call},
-    invalid::{Invalid, Unusable, valid},
+    invalid::{Invalid, Unusable, new_name, valid},
     resource::scope,
     view::node_reference,
 };
 use scp_backend::{OpenFolder, OpenedFolder, SavedVolume};
 use scp_model::{
-    Command, Kind, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
+    Command, Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
     backup::schedule::{BackupSchedule, Every},
     command::{Access, ChangeResource, CreateResource},
     encryption::keys::KeyName,
@@ -282,7 +282,7 @@ pub(crate) async fn restore_scheduled_backup(
 
     let backup =
         body.backup.parse().map_err(|_| Problem::invalid_field("backup", "is not the id of a backup"))?;
-    let new = Name::new(body.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
+    let new = new_name(&body.name)?;
     call.may_read(Access::Content, Subject::Resource(key)).await?;
 
     let id = workflow::id(&call);

@@ -90,7 +90,7 @@ impl State {
             return None;
         }
 
-        let mut strictest = None;
+        let mut strictest: Option<DataClass> = None;
         for (id, _) in self.releases_using(archive) {
             let app = Subject::Resource(ResourceKey { kind: Kind::App, id });
             if self.project_of(app) != Some(project) {

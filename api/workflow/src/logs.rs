@@ -5,7 +5,10 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use scp_client::v1::{AppLog, AppLogLine, AppLogQuery};
+use scp_client::{
+    client::Client,
+    v1::{App, AppLog, AppLogLine, AppLogQuery, ResourceKind},
+};
 
 use crate::{Host, Result, text::clean};
 
@@ -19,6 +22,7 @@ const OVERLAP_US: u64 = 10_000_000;
 /// How far back a request reaches. It stays below one minute, because requests for older lines are audited.
 /// The margin allows for this machine's clock skew.
 const WINDOW_US: u64 = 40_000_000;
+const FAILURE_LINES: u64 = 30;
 
 /// Reads a log repeatedly, and returns each line once.
 pub struct Tail<'a> {
@@ -109,6 +113,20 @@ pub fn warn_of_missing(log: &AppLog, host: &dyn Host) {
 pub fn text(line: &AppLogLine) -> String {
     let plain = anstream::adapter::strip_str(line.text.trim_end_matches('\r')).to_string();
     plain.split('\t').map(clean).collect::<Vec<_>>().join("\t")
+}
+
+/// The last lines of an application that has failed. Empty if its log cannot be read.
+pub async fn of_failure(client: &Client, app: &str, release: Option<u64>) -> Vec<AppLogLine> {
+    // Wait briefly, because the last lines may not be written yet.
+    tokio::time::sleep(POLL).await;
+
+    let query = AppLogQuery { lines: Some(FAILURE_LINES), release, ..AppLogQuery::default() };
+    let mut lines = client.app_log(App::PATH, app, &query).await.map(|log| log.lines).unwrap_or_default();
+
+    // Drop duplicates, because every health check of every instance logs the same error.
+    let mut seen = BTreeSet::new();
+    lines.retain(|line| seen.insert(line.text.clone()));
+    lines
 }
 
 /// Formats a log line for quoting in a message. Tabs become spaces, because messages show control characters as escapes.

@@ -17,18 +17,21 @@ use scp_client::{
 };
 use scp_model::{
     Kind, NodeId, ResourceId, ResourceKey, Subject, Timestamp, VmId,
-    app::order::InstanceRun,
+    app::{order::InstanceRun, status::ReleasePhase},
     database::{Database, Engine},
+    operation::Work,
     texts as terms,
     unit::sandbox::Power,
     verdict::Cause,
     vm::VmPhase,
 };
-use scp_state::apps::AppRecord;
+use scp_state::{State, apps::AppRecord};
+use scp_workflow::logs;
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{Purpose, data, note, verdict, waiting};
-use crate::{POLL_INTERVAL, texts};
+use crate::{POLL_INTERVAL, host, texts};
 
 /// Time allowed for a service to work. It covers the build of a runtime, and the file system check of a
 /// guest.
@@ -41,6 +44,8 @@ const PLACED_WITHIN: Duration = Duration::from_secs(120);
 /// Maximum number of consecutive failed starts of an application.
 const FAILURES_MAX: u32 = 3;
 const SSH_PORT: u16 = 22;
+/// Maximum size of the log lines in an error. They must fit into the operation's record with the rest of it.
+const LOG_BYTES_MAX: usize = 4 << 10;
 
 /// Why a service does not work.
 enum Obstacle {
@@ -127,11 +132,16 @@ async fn await_service(
     subject: Subject,
     extra_s: u64,
 ) -> Result<(), Problem> {
-    let started_at = Instant::now();
-    let limit = WORKS_WITHIN + Duration::from_secs(extra_s);
+    let mut started_at = Instant::now();
+    let limit = (WORKS_WITHIN + Duration::from_secs(extra_s)).max(requested_wait(run));
     let title = run.call.state.title(subject);
-    let unplaced_max = if let Subject::Vm(_) = subject { PLACED_WITHIN } else { WORKS_WITHIN };
+    let unplaced_max =
+        if let Subject::Vm(_) = subject { PLACED_WITHIN } else { WORKS_WITHIN.max(requested_wait(run)) };
     let (code, why) = loop {
+        if is_rolling_out(&run.call.state, subject) {
+            started_at = Instant::now();
+        }
+
         match obstacle(run, purpose, subject).await {
             None => return Ok(()),
             Some(Obstacle::Failed(why)) => break (Code::Failed, why),
@@ -149,10 +159,55 @@ async fn await_service(
     };
 
     let detail = texts::data_restored_but_was_not(&title, &why);
-    Err(Problem::new(code, detail).remedy(match purpose {
+    let mut problem = Problem::new(code, detail);
+    if *purpose != Purpose::Proof
+        && let Some(lines) = last_log_lines(run, subject).await
+    {
+        problem = problem.reason(lines);
+    }
+    Err(problem.remedy(match purpose {
         Purpose::Proof => "Examine a copy, which --as creates: scpctl restore --help".into(),
         Purpose::Return | Purpose::Copy(_) => texts::restored_objects_stay_see_what().colon(&"scpctl status"),
     }))
+}
+
+/// The client's `--timeout`, which can only extend a wait.
+fn requested_wait(run: &Run) -> Duration {
+    match run.record().map(|record| &record.work) {
+        Some(Work::Workflow(work)) => Duration::from_secs(work.wait_s.into()),
+        Some(Work::CopyImage(_) | Work::SnapshotVm(_)) | None => Duration::ZERO,
+    }
+}
+
+fn app_of(state: &State, subject: Subject) -> Option<AppRecord<'_>> {
+    let Subject::Resource(ResourceKey { kind: Kind::App, id }) = subject else { return None };
+    state.app(id)
+}
+
+/// Whether a first release runs its command, or starts. That needs no time limit, because the city ends it if it hangs.
+fn is_rolling_out(state: &State, subject: Subject) -> bool {
+    app_of(state, subject).is_some_and(|AppRecord { status, .. }| {
+        status.live.is_none() && status.next.is_some() && !status.instances.is_empty()
+    })
+}
+
+/// The end of an application's log. Only an operation of its project gets it, whose error is sealed with that project's key.
+async fn last_log_lines(run: &Run, subject: Subject) -> Option<String> {
+    let app = app_of(&run.call.state, subject)?;
+    if run.record()?.work.project() != app.resource.project {
+        return None;
+    }
+
+    let client = host::client(run, run.step()).ok()?;
+    let id = app.resource.id.to_string();
+    let release = app.status.releases.keys().next_back().copied();
+    let log = logs::of_failure(&client, &id, release).await;
+
+    let mut lines: Vec<String> = log.iter().map(logs::brief).collect();
+    while json!(lines).to_string().len() > LOG_BYTES_MAX {
+        lines.remove(0);
+    }
+    (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
 /// Returns why a service does not work. Returns `None` if it works or, except in a test restore, is not meant
@@ -209,12 +264,19 @@ fn is_refusal(cause: &Cause) -> bool {
 }
 
 fn app_obstacle(app: AppRecord<'_>) -> Option<Obstacle> {
+    // This comes first, because the instance of a failed release can be healthy until it is removed.
+    if app.status.newest().is_none() {
+        let mut text = texts::first_release_has_failed();
+        let last = app.status.releases.values().next_back();
+        if let Some(ReleasePhase::Failed(why)) = last.map(|release| &release.phase) {
+            text = text.colon(why);
+        }
+        return Some(Obstacle::Failed(text.into()));
+    }
+
     let instances = &app.status.instances;
     if instances.values().any(|instance| matches!(instance.run, InstanceRun::Healthy(_))) {
         return None;
-    }
-    if app.status.newest().is_none() {
-        return Some(Obstacle::Failed(texts::first_release_has_failed().into()));
     }
 
     Some(match &app.status.failures {

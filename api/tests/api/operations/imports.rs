@@ -33,12 +33,18 @@ async fn an_import_ends_with_the_verdict_also_if_it_has_nothing_left_to_create()
     rest["files"] = json!({});
     rest["description"]["shares"] = json!([]);
     rest["description"]["databases"] = json!([]);
+    rest["description"]["awaited"] = json!(["volumes/result-files", "databases/result"]);
 
-    for request in [export, rest] {
+    // With `--without`, an earlier run's service does not count.
+    let mut without_database = export.clone();
+    without_database["files"] = json!({});
+    without_database["description"]["databases"] = json!([]);
+
+    for (request, count) in [(export, 2), (rest, 2), (without_database, 1)] {
         let ended = import(&city, &request).await;
         assert_eq!(ended["phase"], "succeeded", "{ended}");
         let notes = ended["report"]["notes"].to_string();
-        assert!(notes.contains("Restored services that work: 2 of 2."), "{ended}");
+        assert!(notes.contains(&format!("Restored services that work: {count} of {count}.")), "{ended}");
     }
 }
 

@@ -51,6 +51,9 @@ pub struct Description {
     #[serde(default)]
     pub has_owners: bool,
     pub not_exported: Vec<String>,
+    /// The [services](Self::services) that a direct import has created, and that its operation only waits for. No export has any.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub awaited: BTreeSet<String>,
 }
 
 /// The logins of the Compose services that managed databases replace, by application and engine.
@@ -233,10 +236,11 @@ impl Description {
             instants: BTreeMap::new(),
             has_owners: true,
             not_exported: Vec::new(),
+            awaited: BTreeSet::new(),
         })
     }
 
-    /// The project alone, without roles and objects.
+    /// The project without roles and objects, and with the names of its services.
     pub fn emptied(&self) -> Self {
         Self {
             format: self.format,
@@ -263,7 +267,21 @@ impl Description {
             instants: BTreeMap::new(),
             has_owners: self.has_owners,
             not_exported: Vec::new(),
+            awaited: self.services(),
         }
+    }
+
+    /// The objects that an import waits for, each as `COLLECTION/NAME`.
+    pub fn services(&self) -> BTreeSet<String> {
+        fn paths<T: ResourceKind>(resources: &[Resource<T>]) -> impl Iterator<Item = String> {
+            names(resources).map(|name| format!("{}/{name}", T::PATH))
+        }
+
+        let mut services = self.awaited.clone();
+        services.extend(paths(&self.shares).chain(paths(&self.databases)));
+        services.extend(paths(&self.apps).chain(paths(&self.load_balancers)));
+        services.extend(self.vms.iter().map(|vm| format!("vms/{}", vm.name)));
+        services
     }
 
     pub fn check_names(&self) -> Result<()> {

@@ -1,9 +1,6 @@
 //! Waits until a change of an application has taken effect, and says why if it has not.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use scp_client::{
     client::Client,
@@ -27,7 +24,6 @@ const POLL: Duration = Duration::from_millis(150);
 const UNPLACEABLE_FOR: Duration = Duration::from_secs(10);
 /// A service's failing check is named after this time. Most checks fail at first.
 const CHECK_NAMED_AFTER: Duration = Duration::from_secs(15);
-const FAILURE_LINES: u64 = 30;
 
 #[derive(PartialEq, Eq)]
 enum Verdict {
@@ -252,22 +248,8 @@ async fn failure(app: &Application, release: Option<u64>, why: String, client: &
         ));
     }
 
-    // Wait briefly, because the last log lines may not be written yet.
-    sleep(logs::POLL).await;
-
-    let query = AppLogQuery { lines: Some(FAILURE_LINES), release, ..AppLogQuery::default() };
-    let mut disk_remedy = None;
-    if let Ok(log) = client.app_log(v1::App::PATH, &app.id, &query).await {
-        disk_remedy = full_disk::remedy(&log.lines);
-
-        // Drop duplicates, because every health check of every instance logs the same error.
-        let mut seen = BTreeSet::new();
-        for line in &log.lines {
-            if seen.insert(&line.text) {
-                error.why.push(logs::brief(line));
-            }
-        }
-    }
+    let lines = logs::of_failure(client, &app.id, release).await;
+    error.why.extend(lines.iter().map(logs::brief));
 
     // The state stores a build's refusal only as this text, which is frozen.
     if let Some(project) = &app.project
@@ -280,7 +262,7 @@ async fn failure(app: &Application, release: Option<u64>, why: String, client: &
     }
 
     let log = format!("scpctl app logs {name}") + &within;
-    match disk_remedy.or_else(|| failed_update::remedy(app, release?)) {
+    match full_disk::remedy(&lines).or_else(|| failed_update::remedy(app, release?)) {
         Some(likely) => error.remedy(likely.then(&texts::see_whole_release_log().colon(&log))),
         None => error.remedy(format!("correct that and repeat the command. The whole log: {log}")),
     }

@@ -9,9 +9,10 @@ use scp_api_core::{
     view::labels_of,
 };
 use scp_backend::internal;
-use scp_client::v1::Problem;
+use scp_client::v1::{self, Problem, ResourceKind};
 use scp_model::{
     Kind, Name, ResourceKey, Subject,
+    backup::target::SavedKind,
     operation::{OperationKind, Workflow},
     resource::activity::activation_command,
 };
@@ -45,7 +46,7 @@ impl Steps for ProjectImportSteps {
         };
 
         restore::data::renew(run).await?;
-        let services = services(&run.call.state, work, &request.mark);
+        let services = services(&run.call.state, work, &request);
         if services.iter().any(|service| run.call.state.is_quiet(*service)) {
             let activate = activation_command(work.subject, work.name.as_str());
             restore::note(run, texts::restored_quietly(&work.name).colon(&activate));
@@ -62,19 +63,33 @@ impl Steps for ProjectImportSteps {
     }
 }
 
-/// The project's services that came from the export, whichever run has completed them.
-fn services(state: &State, work: &Workflow, mark: &str) -> Vec<Subject> {
-    let is_service = |subject: Subject| {
-        matches!(subject, Subject::Resource(ResourceKey { kind: Kind::LoadBalancer, .. }))
-            || state.saved_object(subject).is_some()
-    };
+/// The request's services that came from the export, whichever run has completed them. One that the user has left out
+/// does not count, even if an earlier run has imported it.
+fn services(state: &State, work: &Workflow, request: &ProjectImport) -> Vec<Subject> {
+    let wanted = request.description.services();
     let is_imported = |subject: Subject| {
         state.project_of(subject) == work.project
-            && labels_of(state, subject).get(LABEL).is_some_and(|value| value == mark)
+            && labels_of(state, subject).get(LABEL) == Some(&request.mark)
+            && service_path(state, subject).is_some_and(|path| wanted.contains(&path))
     };
+    state.tenancy.labels.keys().copied().filter(|subject| is_imported(*subject)).collect()
+}
 
-    let labelled = state.tenancy.labels.keys().copied();
-    labelled.filter(|subject| is_imported(*subject) && is_service(*subject)).collect()
+/// A service's `COLLECTION/NAME`. `None` for any other object, and for one that is deleted.
+fn service_path(state: &State, subject: Subject) -> Option<String> {
+    if matches!(subject, Subject::Resource(ResourceKey { kind: Kind::LoadBalancer, .. })) {
+        return Some(format!("{}/{}", v1::LoadBalancer::PATH, state.name_of(subject)?));
+    }
+
+    let object = state.saved_object(subject)?;
+    let collection = match object.kind {
+        SavedKind::App => v1::App::PATH,
+        SavedKind::Database => v1::Database::PATH,
+        SavedKind::Share => v1::Volume::PATH,
+        SavedKind::Vm => "vms",
+        SavedKind::Volume | SavedKind::Project | SavedKind::City => return None,
+    };
+    Some(format!("{collection}/{}", object.name))
 }
 
 pub(crate) fn admit(call: &Call, import: &mut ProjectImport) -> Result<Workflow, Problem> {

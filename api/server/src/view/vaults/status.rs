@@ -58,13 +58,16 @@ impl Status {
         };
         let advances = obstacle.is_none();
 
+        // A run includes the listing of the repositories. Until that has ended, its earlier failure still shows.
         let mut run = view.run();
+        let is_requested = items.iter().any(|item| item.is_requested) || run.requested > run.blocked;
+
         let missing: Vec<String> = obstacle.into_iter().chain(lost(state, partner, name, now)).collect();
         run.failed += missing.len() as u64;
         run.failures = missing.into_iter().chain(run.failures).take(FAILURES_MAX).collect();
         Self {
             is_running: advances && !open.is_empty(),
-            is_requested: advances && items.iter().any(|item| item.is_requested),
+            is_requested: advances && is_requested,
             is_overdue: items.iter().any(|item| item.is_overdue),
             complete_at: complete_at(state, name, items).max(vault.complete_at),
             last_run: last_run(state, name, turn, items, run),

@@ -15,10 +15,7 @@ use scp_model::{
     unit::root::Software,
 };
 
-use super::{
-    Mode, Plan, Refusal,
-    mode::{FIXED_VOLUMES_MIB, composed_share_mib},
-};
+use super::{Mode, Plan, Refusal, mode::composed_share_mib};
 use crate::{
     Error, Finding, Prepared, Result, Settings, Topic,
     advisor::{Observation, Severity},
@@ -174,16 +171,6 @@ impl Plan {
                 database.stock.logins.clear();
                 database.any_login = Some(true);
             }
-        }
-    }
-
-    /// Enlarges the share of a new Compose application while some servers have release 0.4, whose shares do not grow.
-    pub(super) fn select_share_size(&mut self, city: &v1::AppSettings) {
-        if self.is_composed()
-            && !city.checks_logins
-            && let Mode::NewPersistent { share_mib } = &mut self.mode
-        {
-            *share_mib += FIXED_VOLUMES_MIB;
         }
     }
 

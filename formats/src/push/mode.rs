@@ -11,11 +11,8 @@ const INODE_BYTES: u64 = 16 << 10;
 const FREE_MIB: u64 = 512;
 /// Space for installed dependencies, whose size is not known before the build.
 const BUILD_MIB: u64 = 2048;
-/// Space for the volumes of a Compose file, into which images often copy their code. It has to last for the first
-/// start, because a share does not grow during a rollout.
-const VOLUMES_MIB: u64 = 1536;
-/// Further space for those volumes, if their share will not grow by itself.
-pub(super) const FIXED_VOLUMES_MIB: u64 = 2048;
+/// Space for the volumes of a Compose file, into which images often copy their code.
+const VOLUMES_MIB: u64 = 3584;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Mode {

@@ -25,7 +25,6 @@ impl Plan {
     ) -> Result<(), Refusal> {
         self.check_builds(city)?;
         self.select_database_logins(city);
-        self.select_share_size(city);
         self.select_for_databases(before);
         if before.is_none() {
             self.select_database_versions(city);

@@ -324,9 +324,9 @@ pub fn merge(kind: HistoryKind, nodes: &[Vec<Row>], steps: usize) -> Vec<History
             let numerator = merge_column(measure)?;
             let denominator = divisor.map_or(Some(1.0), merge_column)?;
             let value = scale * numerator / denominator;
-            // A hypervisor's own threads add to the time of a VM's processors.
-            let is_capped = kind == HistoryKind::Vm && unit == HistoryUnit::Percent;
-            value.is_finite().then_some(if is_capped { value.min(100.0) } else { value })
+            // A share of the vCPUs can be measured above 100 %, as when a hypervisor's threads add their time.
+            let highest = if unit == HistoryUnit::Percent { 100.0 } else { f32::MAX };
+            value.is_finite().then_some(value.min(highest))
         };
         series.push(HistorySeries { name: name.into(), unit, values: (0..steps).map(value_at).collect() });
     }

@@ -34,7 +34,7 @@ use tokio::{
 use tokio_util::io::ReaderStream;
 
 use super::{files, outside, queue::take_slot};
-use crate::admission::import::watched;
+use crate::{admission::import::watched, texts};
 
 const ASK_BYTES_MAX: u64 = 64 << 10;
 const BUFFER_BYTES: usize = 256 << 10;
@@ -73,7 +73,7 @@ struct Served<'a> {
 fn failed(error: impl ToString) -> Error {
     Error::failed("the job on the server has failed")
         .because(error.to_string())
-        .remedy("repeat the command. An import or export of a dump also works with --direct")
+        .remedy(texts::job_try_again_or_direct())
 }
 
 fn lacks_room(problem: &Problem) -> bool {
@@ -102,7 +102,7 @@ pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Res
     let input = work.files.iter().find(|id| id.to_string() == file);
     let input = input.and_then(|id| run.call.state.compute.images.get(id));
     if input.is_none() && job.has_input() {
-        return Err(Error::not_found("the uploaded file is gone").remedy("repeat the command"));
+        return Err(Error::not_found("the uploaded file is gone").remedy(texts::job_upload_again()));
     }
 
     execute(run, work.project, job, input.map(|image| Input::Stored(Box::new(image.clone())))).await
@@ -272,7 +272,7 @@ impl Served<'_> {
             let exit =
                 if error.kind() == io::ErrorKind::InvalidData { Exit::Usage } else { Exit::Unavailable };
             Error::new(exit, "file", format!("the uploaded file cannot be read: {error}"))
-                .remedy("repeat the command")
+                .remedy(texts::job_upload_again())
         };
 
         let mut bytes = bytes.ok_or_else(|| failed("it has no input"))?;

@@ -70,7 +70,12 @@ scp_model::catalogue! {
 
     backup_cannot_be_read() = "the backup cannot be read";
     restored_data_cannot_be_stored() = "the restored data cannot be stored";
+    check_servers_try_again() = "Check the servers, and try again";
     check_disks_repeat_restore() = "Check the disks, and repeat the restore";
+    job_try_again_or_direct() = "Try again. An import or export of a dump also works with --direct";
+    job_upload_again() = "Try again, which uploads the file again";
+    upgrade_remove_cause_try_again() = "Remove the cause, and try again. Without a mirror";
+    upgrade_repair_try_again() = "Repair or stop what does not work, and try again. See";
     volume_has_mib_had_mib(name, size_mib, saved_mib) = "volume {name} has {size_mib} MiB, and had {saved_mib} MiB in its backup";
     restore_under_another_name_with() = "Restore it under another name, with --as";
     free_space_or_add_disk() = "Free space, or add a disk";

@@ -118,7 +118,7 @@ fn add_reason(problem: &mut Problem, line: Text) {
 
 fn cause(call: &Call, operation: &Operation) -> Option<Problem> {
     let ended = |why: Text| Problem::new(Code::WrongState, why);
-    let servers = "Check the servers, and repeat the command: scpctl status";
+    let servers = || texts::check_servers_try_again().colon(&"scpctl status");
     Some(match &operation.phase {
         OperationPhase::Running | OperationPhase::Succeeded => return None,
         OperationPhase::Cancelled => {
@@ -126,11 +126,11 @@ fn cause(call: &Call, operation: &Operation) -> Option<Problem> {
         }
         OperationPhase::Failed(OperationError::TooManyAttempts) => {
             ended(format!("the operation was interrupted {} times", operation.attempts).into())
-                .remedy(servers)
+                .remedy(servers())
         }
         OperationPhase::Failed(OperationError::NoRunner) => {
             ended("the operation's server has failed, and no other server is up that may see the data".into())
-                .remedy(servers)
+                .remedy(servers())
         }
         OperationPhase::Failed(OperationError::Step(json)) => {
             let problem: Problem =

@@ -1,4 +1,4 @@
-//! Collects the counts of slow and failing pages and queries.
+//! Collects the counts of slow and failing pages and queries, and of the limits that were reached.
 //!
 //! Each node has in memory what it has counted since its `scpd` started. It also writes those counts to their owner's log, which
 //! is searched only for what no node remembers: the time before a restart, and the counts of a server that is down or removed.

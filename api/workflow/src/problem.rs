@@ -50,11 +50,11 @@ fn own_remedy(code: &str) -> Option<String> {
     let text = match Code::ALL.iter().find(|known| known.text() == code)? {
         Code::NoQuorum => {
             "Bring back a majority of the voters (scpctl status --stale names them). \
-             A change may have happened: repeat the command, and nothing is done twice. \
+             A change may have happened: try again, and nothing is done twice. \
              Read-only commands still work with --stale."
         }
-        Code::Timeout => "A change may have happened: repeat the command, and nothing is done twice.",
-        Code::KeyReused => "Repeat the command.",
+        Code::Timeout => "A change may have happened: try again, and nothing is done twice.",
+        Code::KeyReused => "Try again.",
         Code::Unauthenticated => "Log in: scpctl login",
         _ => return None,
     };
@@ -71,7 +71,7 @@ fn default_remedy(status: u16) -> Option<String> {
     let text = match status {
         401 => "log in: scpctl login",
         403 => "ask an administrator of your city for the role",
-        503 => "check the city's health: scpctl status --stale; repeating a command is safe",
+        503 => "check the city's health: scpctl status --stale; it is safe to try again",
         _ => return None,
     };
     Some(text.to_owned())
@@ -102,7 +102,7 @@ impl From<ClientError> for Error {
             ClientError::Lost { why, request } => {
                 let mut converted = Self::new(Exit::Unavailable, &code, "the response was lost").because(why);
                 converted.request = request.map(|id| id.to_string().into_boxed_str());
-                converted.remedy("check whether the change happened (list or show), then repeat the command")
+                converted.remedy("check whether the change happened (list or show), then try again")
             }
             ClientError::BadAnswer { why } => {
                 Self::new(Exit::Failed, &code, "the node's response cannot be parsed")

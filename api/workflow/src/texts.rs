@@ -30,6 +30,10 @@ scp_model::catalogue! {
     push_without_rehearsal() = "push without --rehearse";
     rehearsal_has_failed(name) = "the rehearsal on a copy has failed, and {name} is unchanged";
     correct_and_rehearse_again() = "correct that, and repeat the push";
+    import_keep_or_replace() = "To keep the present data, try again without --import. To drop it and import the dump, add --replace-data";
+    import_again_replacing() = "To drop all its tables and import the dump, try again with --replace-data";
+    correct_try_again_see_log() = "Correct that, and try again. The whole log";
+    correct_try_again_see_state() = "Correct that, and try again. See its state";
 
     application_exists_already(name) = "the application {name} exists already";
     application_is_not_expected_one(name) = "the application that was to get this release was deleted, or is not called {name}";

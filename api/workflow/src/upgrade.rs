@@ -2,7 +2,7 @@
 
 use scp_client::v1::{Database, DatabaseUpgrade};
 
-use crate::{Error, Host, Result, wait};
+use crate::{Error, Host, Result, texts, wait};
 
 /// Time limit of an upgrade, which takes hours for a large database.
 const UPGRADE_S: u64 = 48 * 3600;
@@ -28,7 +28,7 @@ pub async fn finish(id: &str, name: &str, host: &dyn Host) -> Result<()> {
     if let Some(why) = ended.message {
         return Err(Error::failed(format!("{name} keeps version {}", ended.from))
             .because(why)
-            .remedy(format!("correct that, and repeat the command. See its state: scpctl db show {name}")));
+            .remedy(texts::correct_try_again_see_state().colon(&format!("scpctl db show {name}"))));
     }
 
     wait::database(host, client, id).await?;

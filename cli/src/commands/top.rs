@@ -153,6 +153,11 @@ fn describe_load(title: &str, load: &v1::History) -> String {
     section(if is_current { [title, "NOW", "HIGHEST"] } else { [title, "LAST MEAN", "HIGHEST MEAN"] }, rows)
 }
 
+fn describe_limits(reached: &[String]) -> String {
+    let paragraphs: Vec<_> = reached.iter().map(|sentence| format!("\n{}.\n", clean(sentence))).collect();
+    paragraphs.concat()
+}
+
 pub fn describe_database(diagnosis: &v1::DatabaseDiagnosis) -> String {
     let queries = diagnosis.slow_queries.iter().map(|query| {
         [
@@ -163,7 +168,9 @@ pub fn describe_database(diagnosis: &v1::DatabaseDiagnosis) -> String {
         ]
     });
     let title = format!("DATABASE {}", diagnosis.database.name);
-    describe_load(&title, &diagnosis.load) + &section(["RUNS", "MEAN", "LONGEST", "SLOW QUERY"], queries)
+    describe_load(&title, &diagnosis.load)
+        + &describe_limits(&diagnosis.limits_reached)
+        + &section(["RUNS", "MEAN", "LONGEST", "SLOW QUERY"], queries)
 }
 
 pub fn describe(diagnosis: &v1::AppDiagnosis) -> String {
@@ -191,6 +198,7 @@ pub fn describe(diagnosis: &v1::AppDiagnosis) -> String {
     });
     let marks = diagnosis.marks.iter().map(|mark| [mark.time.to_string(), mark.message.clone()]);
     parts.push(describe_load("APPLICATION", &diagnosis.load));
+    parts.push(describe_limits(&diagnosis.limits_reached));
     parts.push(section(["SLOW PAGE", "REQUESTS", "MEAN", "LONGEST"], slow));
     parts.push(section(["FAILING PAGE", "FAILURES", "STATUS"], failing));
     parts.extend(diagnosis.databases.iter().map(describe_database));

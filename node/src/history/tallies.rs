@@ -1,5 +1,5 @@
-//! Collects this node's [tallies](scp_model::tally) with each sample, and keeps them in memory. Those of pages and queries
-//! also go to the logs, which outlast `scpd`.
+//! Collects this node's [tallies](scp_model::tally) with each sample, and keeps them in memory.
+//! They also go to the logs, which outlast `scpd`.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -79,7 +79,7 @@ pub(super) fn add_to_logs(logs: &Logs, state: &State, me: NodeId, recorded: &Col
     for (object, tallies) in recorded {
         let (Object::App(owner) | Object::Database(owner)) = object else { continue };
         if let Err(error) = logs.add_tallies(state, me, *owner, tallies, at) {
-            tracing::warn!(%owner, %error, "slow pages or queries are counted only in memory");
+            tracing::warn!(%owner, %error, "the counts for a diagnosis are kept only in memory");
         }
     }
 }

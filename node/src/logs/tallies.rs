@@ -1,4 +1,5 @@
-//! Stores the counts of slow and failing pages and queries as lines of their owner's log, so that they outlast `scpd` and its server.
+//! Stores the counts of slow and failing pages, slow queries, memory kills and exhausted connections as lines of their owner's
+//! log, so that they outlast `scpd` and its server.
 
 use std::io;
 
@@ -30,10 +31,10 @@ impl Logs {
     }
 
     pub(super) fn add_tallies_of(&self, owner: &Owner, tallies: &Tallies, at: Timestamp) -> io::Result<()> {
-        // The history has the limits that were reached, and an idle application can stay at one.
+        // An idle application can stay at its memory limit, so only a kill is worth a line.
         let listed: Vec<_> = tallies
             .iter()
-            .filter(|(topic, _)| matches!(topic, Topic::Page { .. } | Topic::Query(_)))
+            .filter(|(topic, tally)| !matches!(topic, Topic::Memory { .. }) || tally.failures > 0)
             .collect();
         if listed.is_empty() {
             return Ok(());

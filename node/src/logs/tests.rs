@@ -120,8 +120,15 @@ fn a_plain_text_is_found_in_any_case() {
 #[test]
 fn tallies_reach_the_replica_and_only_a_search_for_them_finds_them() {
     let node = Node::new(1);
-    let tallies = vec![(Topic::Query("SELECT ?".into()), Tally::slow(300))];
-    node.logs.add_tallies_of(&OWNER, &tallies, Timestamp(10 * HOUR_US / 1000)).unwrap();
+    let memory = Topic::Memory { service: None, limit_mib: 64 };
+    let sample = Tally { count: 1, ..Tally::default() };
+    let tallies = vec![
+        (Topic::Query("SELECT ?".into()), Tally::slow(300)),
+        (Topic::Connections { max: 100 }, sample),
+        (memory.clone(), Tally { failures: 1, ..Tally::default() }),
+    ];
+    let with_idle_sample = [tallies.clone(), vec![(memory, sample)]].concat();
+    node.logs.add_tallies_of(&OWNER, &with_idle_sample, Timestamp(10 * HOUR_US / 1000)).unwrap();
     node.log(10, "a request");
     assert_eq!(node.texts(), ["a request"]);
 

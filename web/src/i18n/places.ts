@@ -251,6 +251,7 @@ const FIELDS: Record<string, Label> = {
   "--profile": "Profiles",
   "--rehearse": "Rehearse on a copy first",
   "--release": "Migration command",
+  "--replace-data": "Drop all tables of the database first",
   "--runtime": "Runtime",
   "--staff-group": "Directory groups",
   "--staff-network": "Office networks",

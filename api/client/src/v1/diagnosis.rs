@@ -29,6 +29,8 @@ pub struct AppDiagnosis {
     pub marks: Vec<TimeMark>,
     /// The lists of pages begin at this time, which is at most a week ago.
     pub counted_since: Time,
+    /// A sentence for each memory limit at which a process was killed since then.
+    pub limits_reached: Vec<String>,
     /// They are ordered by the time that their slow requests took together.
     pub slow_pages: Vec<PageTally>,
     /// They are ordered by their number of failures.
@@ -44,6 +46,8 @@ pub struct DatabaseDiagnosis {
     pub marks: Vec<TimeMark>,
     /// The list of queries begins at this time, which is at most a week ago.
     pub counted_since: Time,
+    /// A sentence for each limit at which the connections ran out since then.
+    pub limits_reached: Vec<String>,
     /// They are ordered by the time that their slow runs took together.
     pub slow_queries: Vec<SlowQuery>,
 }

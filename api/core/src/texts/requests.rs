@@ -29,7 +29,7 @@ scp_model::catalogue! {
 
     root_on_server() = "root on a server";
     no_quorum_cannot_check_access() = "this server has no quorum, so it cannot check that your access is still valid";
-    use_another_server_or_stale() = "Use another server. If none has a quorum, repeat the command with --stale as root on a server";
+    use_another_server_or_stale() = "Use another server. If none has a quorum, only root on a server can do this, at a terminal and with --stale";
 
     request_has_no_dry_run(request) = "the outcome of {request} cannot be known without executing it";
     send_request_itself() = "Send the request itself";

@@ -15,6 +15,7 @@ use super::node;
 use crate::{
     Code,
     body::Body,
+    texts,
     v1::{self, Problem},
     view,
 };
@@ -56,7 +57,7 @@ pub(crate) async fn replace_authority(mut call: Call, Body(body): Body<v1::Autho
             subject: Subject::Node(node),
             state: "up".into(),
         })
-        .remedy(format!("Disconnect {name} or switch it off, wait ten seconds, and repeat the command.")));
+        .remedy(texts::disconnect_stolen_try_again(&name).period()));
     }
 
     let command = ask_a_voter(&call, PrepareAuthority { stolen }).await?;
@@ -83,5 +84,5 @@ where
     }
 
     Err(Problem::new(Code::WrongState, format!("no server could use the key of the city's CA: {last}"))
-        .remedy("Nothing was changed. Check the servers, and repeat the command: scpctl status"))
+        .remedy(texts::nothing_was_changed_check_servers().colon(&"scpctl status")))
 }

@@ -59,6 +59,7 @@ pub(crate) async fn of_app(
         load,
         marks,
         counted_since: Timestamp(counted.since_s * 1000).into(),
+        limits_reached: view::limits_reached(app.resource, &counted.tallies),
         slow_pages: view::pages(&counted.tallies, |page| page.total_ms),
         failing_pages: view::pages(&counted.tallies, |page| page.failures),
         databases,
@@ -87,6 +88,7 @@ async fn diagnose_database(call: &Call, database: &Resource, range: HistoryRange
         marks: view::database_marks(&call.state, database, Timestamp(load.start * 1000)),
         load,
         counted_since: Timestamp(counted.since_s * 1000).into(),
+        limits_reached: view::limits_reached(database, &counted.tallies),
         slow_queries: view::queries(&counted.tallies),
     }
 }

@@ -10,6 +10,8 @@ scp_model::catalogue! {
     likely_page(page, failures, status) = "{page} has failed {failures} times in five minutes, with status {status}";
     likely_give_memory() = "Give it more memory";
     likely_roll_back() = "Go back to the previous release";
+    period_memory_kill(name, mib) = "In this period, a process of {name} was killed at a memory limit of {mib} MiB";
+    period_connections(database, max) = "In this period, database {database} ran out of connections, at a limit of {max}";
 
     mark_release(release) = "release {release} went live";
     mark_instance_moved(node) = "an instance moved to {node}";

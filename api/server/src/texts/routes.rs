@@ -55,7 +55,8 @@ scp_model::catalogue! {
 
     backup_target_exists_at(name, url) = "the backup target {name} exists, at {url}";
     cannot_be_used_as_backup(what) = "{what} cannot be used as a backup target";
-    fix_repeat_command_city_settings() = "Fix that, and repeat the command. The city's settings are unchanged";
+    fix_try_again_city_settings() = "Fix that, and try again. The city's settings are unchanged";
+    disconnect_stolen_try_again(name) = "Disconnect {name} or switch it off, wait ten seconds, and try again";
     create_one() = "Create one";
     choose_another_name_if_has() = "Choose another name. If it has moved";
     has_no_backups_paused_target() = "has no backups, and a paused target is only read";
@@ -118,6 +119,7 @@ scp_model::catalogue! {
     needed_for_example(example) = "is needed, for example {example}";
     needed_for_new_url_or() = "is needed for a new URL or CA";
     nothing_was_changed_correct_settings() = "Nothing was changed. Correct the settings, or add --skip-test";
+    nothing_was_changed_check_servers() = "Nothing was changed. Check the servers, and try again";
     read_metadata(url) = "read the metadata of {url}";
     read_signing_keys() = "read the signing keys";
     token_endpoint_does_not_refuse(value) = "the token endpoint does not refuse the client {value}";
@@ -219,7 +221,7 @@ scp_model::catalogue! {
     replica_does_not_follow_yet(node) = "the replica on {node} does not follow yet";
 
     password_user_in_wrong(user, name) = "the password of user {user} in {name} is wrong";
-    repeat_command_with_right_password() = "Repeat the command with the right password, or set a new one";
+    try_again_with_right_password() = "Try again with the right password, or set a new one";
 
     point_in_time_past_end(time) = "that point in time is past the end of the backups, which reach until {time}. Restore all there is";
     point_in_time_before_created(value, time) = "that point in time is before {value} was created, at {time}. Choose a later one";

@@ -52,6 +52,20 @@ pub(crate) fn queries(tallies: &Tallies) -> Vec<v1::SlowQuery> {
     ranked(tallies, |tally| tally.total_ms).into_iter().filter_map(query).take(LISTED_MAX).collect()
 }
 
+/// The memory kills and exhausted connections. They have no remedy, because the limit may have been raised since.
+pub(crate) fn limits_reached(owner: &Resource, tallies: &Tallies) -> Vec<String> {
+    let name = &owner.name;
+    let sentence = |(topic, tally): &(Topic, Tally)| match topic {
+        Topic::Memory { service, limit_mib } if tally.failures > 0 => {
+            let sandbox = service.as_ref().map_or(name.to_string(), |service| format!("{name}/{service}"));
+            Some(texts::period_memory_kill(&sandbox, limit_mib))
+        }
+        Topic::Connections { max } => Some(texts::period_connections(name, max)),
+        Topic::Memory { .. } | Topic::Page { .. } | Topic::Query(_) => None,
+    };
+    tallies.iter().filter_map(sentence).map(String::from).collect()
+}
+
 fn ranked(tallies: &Tallies, weight: fn(&Tally) -> u64) -> Vec<&(Topic, Tally)> {
     let mut ranked: Vec<_> = tallies.iter().filter(|(_, tally)| weight(tally) > 0).collect();
     ranked.sort_by_key(|(_, tally)| Reverse(weight(tally)));

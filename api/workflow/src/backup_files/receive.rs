@@ -44,7 +44,7 @@ pub struct Saved {
 fn broken(why: impl ToString) -> Error {
     Error::new(Exit::Unavailable, "incomplete", "the files did not arrive completely, and nothing was saved")
         .because(why.to_string())
-        .remedy("repeat the command")
+        .remedy("try again")
 }
 
 impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {

@@ -26,6 +26,7 @@ use crate::{
     Attempt, Error, Result,
     job::{Checkpoint, Outcome},
     text::count,
+    texts,
 };
 
 const EMPTY: &str = "empty";
@@ -346,7 +347,7 @@ impl Import<'_> {
         // Do not clear the partial import, because users may have written to the database since.
         Err(Error::failed(format!("an earlier import into {name} was interrupted"))
             .because(format!("its database {database} has a part of the dump, and the table {MARKER}"))
-            .remedy("to drop all its tables and import the dump, repeat the command with --replace-data"))
+            .remedy(texts::import_again_replacing()))
     }
 
     fn fill_mariadb(&self, preamble: &str, report: &Report) -> Result<()> {

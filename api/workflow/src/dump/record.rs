@@ -5,7 +5,7 @@
 use scp_formats::dump::{Engine, Report};
 
 use super::{Purpose, send::Import};
-use crate::{Error, Exit, Result};
+use crate::{Error, Exit, Result, texts};
 
 const PREFIX: &str = "Imported from the dump ";
 
@@ -52,9 +52,7 @@ impl Import<'_> {
         let login = self.target.login;
         let remedy = match self.load.purpose {
             Purpose::Restore => format!("delete it, and repeat the import: scpctl db delete {}", login.id),
-            Purpose::Import | Purpose::Seed => {
-                "to keep the present data, repeat the command without --import. To drop it and import the dump, add --replace-data".into()
-            }
+            Purpose::Import | Purpose::Seed => texts::import_keep_or_replace().into(),
         };
         Err(Error::new(Exit::Refused, "wrong_state", format!("{} is not imported", self.shown()))
             .because(format!("{} has tables that are not known to come from this dump", login.title()))

@@ -282,7 +282,7 @@ async fn failure(app: &Application, release: Option<u64>, why: String, client: &
     let log = format!("scpctl app logs {name}") + &within;
     match disk_remedy.or_else(|| failed_update::remedy(app, release?)) {
         Some(likely) => error.remedy(likely.then(&texts::see_whole_release_log().colon(&log))),
-        None => error.remedy(format!("correct that and repeat the command. The whole log: {log}")),
+        None => error.remedy(texts::correct_try_again_see_log().colon(&log)),
     }
 }
 

@@ -104,7 +104,7 @@ async fn require_blank(lun: &Lun, path: String) -> io::Result<()> {
     }
 
     Err(io::Error::other(format!(
-        "{lun} contains data of no known format, which another machine may use. If nobody needs that data, repeat the \
-         command with --overwrite"
+        "{lun} contains data of no known format, which another machine may use. If nobody needs that data, try again \
+         and allow it to be overwritten (--overwrite)"
     )))
 }

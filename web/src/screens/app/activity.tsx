@@ -12,7 +12,7 @@ import { Loaded, Said } from "../../ui/notices";
 import { FORMATS, linesOf, Plot } from "../../ui/Plot";
 import { Section, Time } from "../../ui/parts";
 import { Table } from "../../ui/Table";
-import { Cause } from "./cause";
+import { Cause, LimitsReached } from "./cause";
 
 type Diagnosis = Api["AppDiagnosis"];
 type Plots = [Label, Record<string, Label>][];
@@ -59,6 +59,7 @@ function Timeline({ of }: { of: Diagnosis }) {
           ))}
         </ul>
       )}
+      <LimitsReached of={[of, ...of.databases]} />
       <Unreachable history={of.load} />
     </>
   );
@@ -160,6 +161,7 @@ export function DatabaseLoad({ item }: { item: Database }) {
   return (
     <>
       <History kind="database" id={item.id} onRange={setRange} />
+      {diagnosis.data && <LimitsReached of={[diagnosis.data]} />}
       <Section title={title}>
         <Loaded from={diagnosis}>{(data) => <Queries title={title} of={data} />}</Loaded>
       </Section>

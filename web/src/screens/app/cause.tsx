@@ -23,6 +23,19 @@ export function Cause({ of, children }: { of?: Api["LikelyCause"] | null; childr
   );
 }
 
+/** The memory kills and exhausted connections of the chosen range. */
+export const LimitsReached = ({ of }: { of: { limits_reached: string[] }[] }) => (
+  <>
+    {of
+      .flatMap((owner) => owner.limits_reached)
+      .map((sentence) => (
+        <p key={sentence} class="hint">
+          <Said text={sentence} />.
+        </p>
+      ))}
+  </>
+);
+
 export function CauseInSummary({ app }: { app: App }) {
   const { data } = useGet<Api["AppDiagnosis"]>(`/v1/apps/${app.id}/diagnosis`);
   return (

@@ -36,7 +36,7 @@ use scp_workflow::{
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::{POLL_INTERVAL, Runner, Steps};
+use crate::{POLL_INTERVAL, Runner, Steps, texts};
 
 /// How long the services may take to work again after a drain or an installation, unless the user's timeout is longer.
 const SERVICES_WITHIN_S: u32 = 300;
@@ -300,7 +300,7 @@ impl<'a> Server<'a> {
     fn unprepared(&self, why: &str) -> Error {
         refused(format!("nothing was installed: {} cannot prepare the upgrade", self.node.name))
             .because(why)
-            .remedy("remove the cause, and repeat the command. Without a mirror: scpctl upgrade --offline")
+            .remedy(texts::upgrade_remove_cause_try_again().colon(&"scpctl upgrade --offline"))
     }
 
     /// If the last upgrade stopped at this server, fails while a new fault persists, and waits for the server's replicas.
@@ -316,7 +316,7 @@ impl<'a> Server<'a> {
                 format!("nothing was installed: a fault remains from the upgrade that stopped at {name}");
             return Err(refused(what)
                 .because(why)
-                .remedy("repair or stop what does not work, and repeat the command. See: scpctl status"));
+                .remedy(texts::upgrade_repair_try_again().colon(&"scpctl status")));
         }
 
         restart::wait_for_resync(&self.host, client, &self.node, &baseline.before.stale).await

@@ -288,5 +288,5 @@ fn unusable(call: &Call, location: &TargetLocation, mut failures: Vec<(NodeId, T
         .map(|(node, why)| scp_model::texts::on_value(&node_reference(&call.state, *node).name).colon(&why));
     Problem::new(Code::WrongState, texts::cannot_be_used_as_backup(&location.url()))
         .reason(Text::clauses(&reasons.collect::<Vec<_>>()))
-        .remedy(texts::fix_repeat_command_city_settings().period())
+        .remedy(texts::fix_try_again_city_settings().period())
 }

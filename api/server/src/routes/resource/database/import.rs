@@ -21,7 +21,7 @@ pub(crate) fn check_password(call: &Call, login: &DatabaseLogin) -> Result<(), P
         Some(((user, stored), password)) if !super::users::accepts(database.engine, stored, password) => {
             Err(Problem::new(Code::Failed, texts::password_user_in_wrong(&user, &name))
                 .reason(scp_model::texts::nothing_imported())
-                .remedy(texts::repeat_command_with_right_password().colon(&"scpctl db user --help")))
+                .remedy(texts::try_again_with_right_password().colon(&"scpctl db user --help")))
         }
         _ => Ok(()),
     }

@@ -13,7 +13,7 @@ import { Loaded, Said } from "../../ui/notices";
 import { FORMATS, linesOf, Plot, plotStart, since } from "../../ui/Plot";
 import { Section, Time } from "../../ui/parts";
 import { Table } from "../../ui/Table";
-import { Cause } from "./cause";
+import { Cause, LimitsReached } from "./cause";
 
 type Diagnosis = Api["AppDiagnosis"];
 type Plots = [Label, Record<string, Label>][];
@@ -65,6 +65,7 @@ function Timeline({ of }: { of: Diagnosis }) {
           ))}
         </ul>
       )}
+      <LimitsReached of={[of, ...of.databases]} />
       <Unreachable history={of.load} />
     </>
   );
@@ -162,6 +163,7 @@ export function DatabaseLoad({ item }: { item: Database }) {
   return (
     <>
       <History kind="database" id={item.id} onRange={setRange} />
+      {diagnosis.data && <LimitsReached of={[diagnosis.data]} />}
       <Section title={title} aside={diagnosis.data && <CountedSince of={diagnosis.data} />}>
         <Loaded from={diagnosis}>{(data) => <Queries title={title} of={data} />}</Loaded>
       </Section>

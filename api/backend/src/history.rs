@@ -175,11 +175,11 @@ const APP: &[Measure] = &[
     gauge("memory_limit_bytes", Merge::Max, "Memory limit of that sandbox"),
     gauge("memory_sum_bytes", Merge::Sum, "Memory of all of an application's sandboxes"),
 ];
-/// The upper bounds of the buckets of [`Object::Latency`]. One more bucket has the slower requests.
-pub const LATENCY_BOUNDS_MS: [u64; 10] = [10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
+/// The buckets of [`Object::Latency`], ten for each power of ten. Bucket `n` ends at 10^((n + 3) / 10) ms, so the first at 2 ms.
+/// The last has all requests that took more than 32 s.
+pub const LATENCY_BUCKETS: usize = 44;
 const LATENCY: &[Measure] =
-    &[Measure { name: "bucket", help: None, nature: Nature::Counter, merge: Merge::Sum };
-        LATENCY_BOUNDS_MS.len() + 1];
+    &[Measure { name: "bucket", help: None, nature: Nature::Counter, merge: Merge::Sum }; LATENCY_BUCKETS];
 
 pub fn measures(kind: HistoryKind) -> &'static [Measure] {
     match kind {
@@ -347,23 +347,20 @@ fn percentiles(nodes: &[Vec<Row>], steps: usize) -> Vec<HistorySeries> {
     vec![series("p50", 0.5), series("p95", 0.95)]
 }
 
-/// The time within which this share of the requests was answered. It is interpolated in its bucket, and at most the last bound.
+/// The time within which this share of the requests was answered: the geometric middle of its bucket, which is at most 13 % off.
+/// Interpolation would assume that times are spread evenly over a bucket, but a slow page always takes about the same time.
 fn percentile_s(buckets: &[f32], share: f32) -> Option<f32> {
-    let mut rank = share * buckets.iter().sum::<f32>();
+    let rank = share * buckets.iter().sum::<f32>();
     if rank <= 0.0 {
         return None;
     }
 
-    let mut lower_s = 0.0;
-    for (count, bound_ms) in buckets.iter().zip(LATENCY_BOUNDS_MS) {
-        let upper_s = bound_ms as f32 / 1000.0;
-        if rank <= *count {
-            return Some(lower_s + (upper_s - lower_s) * rank / count);
-        }
-        rank -= count;
-        lower_s = upper_s;
-    }
-    Some(lower_s)
+    let mut counted: f32 = 0.0;
+    let bucket = buckets.iter().position(|count| {
+        counted += count;
+        counted >= rank
+    })?;
+    Some(10_f32.powf((bucket as f32 + 2.5) / 10.0) / 1000.0)
 }
 
 /// A row's value in a column; `None` if it is unknown, or if the row is shorter.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use scp_backend::history::Row;
+use scp_backend::history::{LATENCY_BUCKETS, Row};
 use scp_client::v1::History;
 use scp_model::{NodeId, ResourceId};
 use serde_json::json;
@@ -44,16 +44,18 @@ async fn percentiles_come_from_the_sum_of_the_routers_histograms() {
     let city = FakeCity::new().await;
     push(&city, "member", "shop", json!({})).await.ok();
 
-    let row = |bucket, rate| (0..11).map(|column| Some(if column == bucket { rate } else { 0.0 })).collect();
-    record(&city, city.cluster.node, Some(vec![row(0, 9.0), row(10, 1.0), row(0, 0.0)]));
-    record(&city, city.add_node("second"), Some(vec![row(6, 1.0)]));
+    let row = |bucket, rate| {
+        (0..LATENCY_BUCKETS).map(|column| Some(if column == bucket { rate } else { 0.0 })).collect()
+    };
+    record(&city, city.cluster.node, Some(vec![row(5, 9.0), row(38, 1.0), row(0, 0.0)]));
+    record(&city, city.add_node("second"), Some(vec![row(28, 1.0)]));
 
     let diagnosis = city.get("reader", "/v1/apps/shop/diagnosis").await.ok();
     assert!(diagnosis.get("cause").is_none());
     let load: History = serde_json::from_value(diagnosis["load"].clone()).expect("a history");
     let ms = |name| first::<3>(&load, name).map(|value| value.map(|seconds| (seconds * 1000.0).round()));
-    assert_eq!(ms("p50"), [Some(6.0), Some(10_000.0), None]);
-    assert_eq!(ms("p95"), [Some(750.0), Some(10_000.0), None]);
+    assert_eq!(ms("p50"), [Some(6.0), Some(11_220.0), None]);
+    assert_eq!(ms("p95"), [Some(1122.0), Some(11_220.0), None]);
 }
 
 #[tokio::test]

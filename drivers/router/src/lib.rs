@@ -52,7 +52,7 @@ pub use control::{is_peer_request, open_backend, open_for_peer, open_pool, socke
 pub use limits::Limits;
 #[doc(hidden)]
 pub use serve::fuzz;
-pub use stats::{BackendStats, Health, LATENCY_BOUNDS_MS, PoolStats, Stats};
+pub use stats::{BackendStats, Health, PoolStats, Stats};
 pub use supervisor::{Config, Router};
 
 /// The first argument that makes the program the router.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use scp_app::SandboxUsage;
-use scp_backend::history::{LATENCY_BOUNDS_MS, Object, Reading};
+use scp_backend::history::{LATENCY_BUCKETS, Object, Reading};
 use scp_model::{NodeId, ResourceId, Unit, site::routing::pool_name};
 use scp_router::PoolStats;
 use scp_state::State;
@@ -67,26 +67,51 @@ fn resources(sandboxes: &[SandboxUsage]) -> [Option<f64>; 5] {
     [cpus_busy, vcpus as f64, fullest.memory_bytes as f64, limit as f64, memory_sum as f64].map(Some)
 }
 
-/// The router's buckets, with its fastest ones merged into one.
+/// The router's buckets, with its slowest ones merged into the last.
 fn histogram(pool: &PoolStats) -> Reading {
-    let (fastest, others) = pool.latency.split_at(pool.latency.len() - LATENCY_BOUNDS_MS.len());
-    let counts = [fastest.iter().sum::<u64>()].into_iter().chain(others.iter().copied());
-    counts.map(|count| Some(count as f64)).collect()
+    let mut counts = [0_u64; LATENCY_BUCKETS];
+    for (bucket, count) in pool.fine_latency.iter().enumerate() {
+        counts[bucket.min(LATENCY_BUCKETS - 1)] += count;
+    }
+    counts.into_iter().map(|count| Some(count as f64)).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use scp_backend::history::measures;
+    use std::time::Duration;
+
+    use scp_backend::history::{Row, measures, merge};
     use scp_client::v1::HistoryKind;
 
     use super::*;
 
+    /// The p50 and the p95 of requests with these times, all in milliseconds.
+    fn percentiles(times_ms: &[u64]) -> [f32; 2] {
+        let mut pool = PoolStats::default();
+        for ms in times_ms {
+            pool.count_latency(Duration::from_millis(*ms));
+        }
+
+        let row: Row = histogram(&pool).into_iter().map(|count| count.map(|count| count as f32)).collect();
+        let series = merge(HistoryKind::Latency, &[vec![row]], 1);
+        [&series[0], &series[1]].map(|series| 1000.0 * series.values[0].unwrap())
+    }
+
     #[test]
     fn readings_have_the_columns_of_the_history() {
-        assert!(scp_router::LATENCY_BOUNDS_MS.ends_with(&LATENCY_BOUNDS_MS));
-        let pool = PoolStats { latency: [1; 13], ..PoolStats::default() };
-        assert_eq!(histogram(&pool)[..2], [Some(3.0), Some(1.0)]);
-        assert_eq!(histogram(&pool).len(), measures(HistoryKind::Latency).len());
+        assert_eq!(histogram(&PoolStats::default()).len(), measures(HistoryKind::Latency).len());
         assert_eq!(requests(None).len() + resources(&[]).len(), measures(HistoryKind::App).len());
+    }
+
+    #[test]
+    fn a_percentile_is_within_13_percent_of_the_true_time() {
+        for ms in (2..1100).chain((1100..39_000).step_by(50)) {
+            for shown in percentiles(&[ms; 20]) {
+                assert!((shown / ms as f32 - 1.0).abs() <= 0.13, "{shown} for {ms} ms");
+            }
+        }
+
+        assert_eq!(percentiles(&[1010, 1020, 1100]).map(f32::round), [1122.0, 1122.0]);
+        assert_eq!(percentiles(&[0, 0, 3_600_000]).map(f32::round), [2.0, 35_481.0]);
     }
 }

@@ -63,7 +63,8 @@ fn is_obsolete(state: &State, name: &str) -> bool {
     let Some((kind, id)) = name.split_once('-') else { return false };
     let Ok(id) = id.parse::<ResourceId>() else { return false };
 
-    match kind {
+    // The further files of a histogram have a number after the kind.
+    match kind.trim_end_matches(char::is_numeric) {
         "project" => !state.tenancy.projects.contains_key(&ProjectId(id.0)),
         "vm" | "volume" | "database" | "app" | "latency" | "service" => {
             let is_resource =
@@ -111,5 +112,6 @@ mod tests {
             assert!(!gone.into_iter().any(has_rows) && kept.into_iter().all(has_rows));
             assert!(source.spans(&id.to_string()).is_empty());
         }
+        assert!(!dir.path().join(format!("history/latency3-{id}")).exists());
     }
 }

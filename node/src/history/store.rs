@@ -6,6 +6,8 @@
 //! A step's slot is its number modulo the ring's length. A slot with another step's number or a wrong checksum is empty, so
 //! any damage reads as a gap, and is overwritten in time. Nothing is synced, and nothing is held in memory.
 //!
+//! A row of more than eleven values, which is a histogram, continues in further files.
+//!
 //! Samples go into the hour, the day and the week. Every five minutes the month is derived from the week, and the year from the month.
 //! The same directory has the services' [journals](super::journal), and the [replicas](super::replicas) of other nodes' directories.
 
@@ -20,7 +22,7 @@ use std::{
 
 use scp_backend::{
     availability::{Condition, Span},
-    history::{Object, Row},
+    history::{Object, Row, measures},
 };
 use scp_client::v1::HistoryRange;
 use scp_host::file::{ignore_missing, names, parsed_names};
@@ -60,9 +62,13 @@ impl Store {
         Self { dir }
     }
 
-    fn path(&self, object: Object) -> PathBuf {
+    /// An object's files: `KIND-ID` for its first [`CELLS`] measures, `KIND1-ID` for the next, and so on.
+    fn paths(&self, object: Object) -> Vec<PathBuf> {
         let (kind, id) = object.label();
-        self.dir.join(format!("{kind}-{id}"))
+        let name =
+            |part: usize| if part == 0 { format!("{kind}-{id}") } else { format!("{kind}{part}-{id}") };
+        let parts = measures(object.kind()).len().div_ceil(CELLS);
+        (0..parts).map(|part| self.dir.join(name(part))).collect()
     }
 
     /// The store for this node's replica of another node's files.
@@ -170,30 +176,19 @@ impl Store {
 
         let mut outcome = Ok(());
         for (object, row) in rows {
-            let path = self.path(*object);
-            let added = add_or_recreate(&path, at_s, row);
-            outcome = outcome.and(added);
+            let mut parts = row.chunks(CELLS);
+            for path in self.paths(*object) {
+                let added = add_or_recreate(&path, at_s, parts.next().unwrap_or_default());
+                outcome = outcome.and(added);
+            }
         }
         outcome
     }
 
     /// Reads the rows of a range from step `first` on. Returns no rows if the object has no readable file.
     pub(super) fn read(&self, object: Object, range: HistoryRange, first: u64) -> Vec<Row> {
-        let mut bytes = Vec::new();
-        let start = offset(range, 0);
-        let read = File::open(self.path(object)).and_then(|mut file| {
-            file.seek(SeekFrom::Start(start))?;
-            file.take(ring_bytes(range)).read_to_end(&mut bytes)
-        });
-        if read.is_err() {
-            return Vec::new();
-        }
-
-        let row = |step: u64| {
-            let cells = decode(bytes.get((offset(range, step) - start) as usize..)?.first_chunk()?, step)?;
-            Some(cells.iter().map(|(mean, samples)| (*samples > 0).then_some(*mean)).collect())
-        };
-        (first..first.saturating_add(range.steps())).map(|step| row(step).unwrap_or_default()).collect()
+        let parts = self.paths(object).into_iter().map(|path| read_rows(&path, range, first));
+        parts.reduce(join_rows).unwrap_or_default()
     }
 
     /// Deletes the files whose names are obsolete, also in each replica.
@@ -231,6 +226,33 @@ impl Store {
     }
 }
 
+fn read_rows(path: &Path, range: HistoryRange, first: u64) -> Vec<Row> {
+    let mut bytes = Vec::new();
+    let start = offset(range, 0);
+    let read = File::open(path).and_then(|mut file| {
+        file.seek(SeekFrom::Start(start))?;
+        file.take(ring_bytes(range)).read_to_end(&mut bytes)
+    });
+    if read.is_err() {
+        return Vec::new();
+    }
+
+    let row = |step: u64| {
+        let cells = decode(bytes.get((offset(range, step) - start) as usize..)?.first_chunk()?, step)?;
+        Some(cells.iter().map(|(mean, samples)| (*samples > 0).then_some(*mean)).collect())
+    };
+    (first..first.saturating_add(range.steps())).map(|step| row(step).unwrap_or_default()).collect()
+}
+
+/// Joins the rows of two files. A step that one of them lacks is a gap, because a part of a histogram has wrong percentiles.
+fn join_rows(left: Vec<Row>, right: Vec<Row>) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for (start, end) in left.into_iter().zip(right) {
+        rows.push(if start.is_empty() || end.is_empty() { Row::new() } else { [start, end].concat() });
+    }
+    rows
+}
+
 /// Removes whatever is at `path`. Anything that remains makes the next write fail, which is reported.
 fn remove(path: &Path) {
     let _ = fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
@@ -246,7 +268,7 @@ fn offset(range: HistoryRange, step: u64) -> u64 {
 }
 
 /// Adds a sample, and recreates the file if it has become unreadable. A full disk is no reason for that.
-fn add_or_recreate(path: &Path, at_s: u64, row: &Row) -> io::Result<()> {
+fn add_or_recreate(path: &Path, at_s: u64, row: &[Option<f32>]) -> io::Result<()> {
     let Err(error) = add(path, at_s, row) else { return Ok(()) };
     let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
     if is_full || (path.is_file() && fs::read(path).is_ok()) {
@@ -257,7 +279,7 @@ fn add_or_recreate(path: &Path, at_s: u64, row: &Row) -> io::Result<()> {
     add(path, at_s, row)
 }
 
-fn add(path: &Path, at_s: u64, row: &Row) -> io::Result<()> {
+fn add(path: &Path, at_s: u64, row: &[Option<f32>]) -> io::Result<()> {
     let file = open_to_write(path)?;
     let mut starts_step_of_day = false;
     for range in SAMPLED {

@@ -17,7 +17,7 @@ use scp_model::{
 use tokio::time::Instant;
 
 use super::backend::{Backend, Lease};
-use crate::{BackendStats, Health, LATENCY_BOUNDS_MS, PoolStats, digest};
+use crate::{BackendStats, Health, PoolStats, digest};
 
 pub(super) const STICKY_COOKIE_PREFIX: &str = "scp_route_";
 /// Timeout for connecting to a backend. A dead server sends no reset, so only a timeout detects it.
@@ -157,15 +157,12 @@ impl Pool {
     }
 
     pub fn count_request(&self, status: u16, latency: Duration) {
-        let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         let stats = &mut lock(&self.usage).stats;
 
         // The status classes 1xx to 5xx have the indexes 0 to 4.
         let class = usize::from(status / 100).clamp(1, 5) - 1;
-        let bucket = LATENCY_BOUNDS_MS.partition_point(|bound| bound * 1000 < micros);
         stats.requests[class] += 1;
-        stats.latency[bucket] += 1;
-        stats.latency_sum_us += micros;
+        stats.count_latency(latency);
     }
 
     /// Counts a slow or failed request for its page. Any other request costs only the first comparison.

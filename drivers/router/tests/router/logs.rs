@@ -46,7 +46,7 @@ async fn requests_are_counted_and_logged_without_their_secrets() {
     rig.apply(&routing).await;
 
     let stats = rig.near.stats().await;
-    assert_eq!((stats.requests, stats.latency.iter().sum::<u64>()), ([0, 1, 0, 1, 1], 3));
+    assert_eq!((stats.requests, stats.fine_latency.iter().sum::<u64>()), ([0, 1, 0, 1, 1], 3));
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Tests of the ring files.
 
-use scp_backend::history::measures;
-use scp_client::v1::HistoryKind;
+use scp_backend::history::LATENCY_BUCKETS;
+use scp_model::ResourceId;
 
 use super::*;
 
@@ -15,6 +15,10 @@ fn store() -> (tempfile::TempDir, Store) {
     (dir, store)
 }
 
+fn path_of(store: &Store, object: Object) -> PathBuf {
+    store.paths(object).remove(0)
+}
+
 fn values(store: &Store, range: HistoryRange, from_s: u64) -> Vec<Option<f32>> {
     let rows = store.read(NODE, range, from_s / range.step_s());
     rows.iter().map(|row| row.first().copied().flatten()).collect()
@@ -22,10 +26,6 @@ fn values(store: &Store, range: HistoryRange, from_s: u64) -> Vec<Option<f32>> {
 
 #[test]
 fn longer_ranges_have_the_means_and_a_file_stops_growing() {
-    for kind in [HistoryKind::Node, HistoryKind::Database, HistoryKind::App, HistoryKind::Latency] {
-        assert!(measures(kind).len() <= CELLS, "{kind:?}");
-    }
-
     let (_dir, store) = store();
     for sample in 0..40_u16 {
         let row = vec![(sample != 39).then(|| f32::from(sample))];
@@ -40,7 +40,22 @@ fn longer_ranges_have_the_means_and_a_file_stops_growing() {
     }
     assert!(values(&store, HistoryRange::Week, START_S).iter().all(Option::is_none));
     assert_eq!(values(&store, HistoryRange::Week, START_S + 1800 * 364), [Some(1.0); 336]);
-    assert!(store.path(NODE).metadata().unwrap().len() <= 103 << 10);
+    assert!(path_of(&store, NODE).metadata().unwrap().len() <= 103 << 10);
+}
+
+#[test]
+fn a_histogram_is_read_from_all_its_files_or_not_at_all() {
+    let (_dir, store) = store();
+    let latency = Object::Latency(ResourceId::from_u128(1));
+    let row: Row = (0..LATENCY_BUCKETS).map(|bucket| Some(bucket as f32)).collect();
+    let read = || store.read(latency, HistoryRange::Hour, START_S / 15);
+
+    store.record(START_S, &[(latency, row.clone())]).unwrap();
+    assert_eq!(read()[0], row);
+
+    remove(&store.paths(latency)[2]);
+    store.record(START_S + 15, &[(latency, row.clone())]).unwrap();
+    assert_eq!(read()[..2], [Row::new(), row]);
 }
 
 #[test]
@@ -62,7 +77,7 @@ fn the_year_has_the_mean_of_each_of_400_days() {
 fn the_week_of_release_0_4_is_read_and_enters_the_longer_ranges() {
     let (_dir, store) = store();
     store.record(START_S, &[(NODE, vec![Some(7.0)])]).unwrap();
-    let file = open_to_write(&store.path(NODE)).unwrap();
+    let file = open_to_write(&path_of(&store, NODE)).unwrap();
     file.set_len((242 + 290 + 338) * 64).unwrap();
     assert_eq!(offset(HistoryRange::Week, 0), (242 + 290) * 64);
     assert_eq!(values(&store, HistoryRange::Week, START_S)[0], Some(7.0));
@@ -102,7 +117,7 @@ fn damage_reads_as_a_gap_and_is_overwritten() {
     let (_dir, store) = store();
     let record = || store.record(START_S, &[(NODE, vec![Some(7.0)])]).unwrap();
     let first = || values(&store, HistoryRange::Hour, START_S).first().copied().flatten();
-    let path = store.path(NODE);
+    let path = path_of(&store, NODE);
     let at = offset(HistoryRange::Hour, START_S / 15) as usize;
     record();
 
@@ -138,11 +153,11 @@ fn files_of_400_days_ago_and_the_oldest_beyond_the_limit_are_deleted() {
         let object = Object::Node(NodeId(days));
         store.record(START_S, &[(object, vec![Some(1.0)])]).unwrap();
         let written = SystemTime::now() - Duration::from_secs(days * 86_400);
-        File::open(store.path(object)).unwrap().set_modified(written).unwrap();
+        File::open(path_of(&store, object)).unwrap().set_modified(written).unwrap();
         object
     });
 
-    let kept = || objects.map(|object| store.path(object).exists());
+    let kept = || objects.map(|object| path_of(&store, object).exists());
     store.prune(OBJECTS_MAX);
     assert_eq!(kept(), [true, true, true, false]);
 

@@ -35,6 +35,12 @@ pub fn local(time: Time) -> String {
     }
 }
 
+/// Formats a forecast, without seconds: `2026-07-01 14:29 CEST`.
+pub fn estimated(time: Time) -> String {
+    let local = in_zone(time, &user_zone().unwrap_or(TimeZone::UTC));
+    local.map_or_else(|| time.to_the_minute(), |local| local.strftime("%F %H:%M %Z").to_string())
+}
+
 fn local_in(time: Time, zone: &TimeZone) -> String {
     in_zone(time, zone).map_or_else(|| time.to_string(), |local| local.strftime("%F %T %Z").to_string())
 }

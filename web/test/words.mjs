@@ -9,6 +9,7 @@ modules.push("health/ServiceList", "screens/app/file-forms", "screens/app/traffi
 const ui = await load(
   ...modules,
   "screens/app/conflicts",
+  "i18n/said",
   "i18n/words",
   "ui/folded",
   "ui/notices",
@@ -44,6 +45,11 @@ test("the overview has one line for each service, and the failing ones first", (
   const objects = { apps, databases: [], vms: [], volumes: [volume("disk"), volume("files", {})] };
   const lines = ui.servicesOf(objects, [{ id: "front", name: "front", verdict: { state: "down" } }]);
   assert.equal(String(lines.map((it) => `${it.item.name} ${it.text}`)), "front Down,shop Running,files Ready");
+});
+
+test("a forecast has no seconds, and other times keep theirs", () => {
+  assert.doesNotMatch(ui.say("it will be full at 2027-01-10T09:13Z if it grows"), /:\d\d:|Z/);
+  assert.match(ui.say("it expired at 2027-01-10T09:13:00.000Z"), /:\d\d:00/);
 });
 
 test("plots start with the earliest record, and keep a least width", () => {

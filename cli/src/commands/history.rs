@@ -86,7 +86,7 @@ pub async fn space(args: &Space, app: &App) -> Result<()> {
                 item.size_bytes.map(bytes).unwrap_or_default(),
                 grown_limit(item).map(bytes).unwrap_or_default(),
                 item.growth_bytes_per_day.map(growth).unwrap_or_default(),
-                item.full_at.map(|time| time.to_string()).unwrap_or_default(),
+                item.full_at.map(v1::Time::to_the_minute).unwrap_or_default(),
             ]
         });
         table(["KIND", "NAME", "OF", "USED", "SIZE", "GROWS TO", "PER DAY", "FULL AT"], rows)
@@ -119,7 +119,7 @@ pub async fn space_line(app: &App, id: &str) -> String {
     line.extend(item.size_bytes.map(|size| format!(" of {}", bytes(size))));
     line.extend(grown_limit(item).map(|limit| format!(", and can grow to {}", bytes(limit))));
     line.extend(item.growth_bytes_per_day.map(|rate| format!(" ({} a day)", growth(rate))));
-    line.extend(item.full_at.map(|time| format!(". At that rate it is full on {}", moment::shown(time))));
+    line.extend(item.full_at.map(|time| format!(". At that rate it is full on {}", moment::estimated(time))));
     line + ".\n"
 }
 

@@ -3,7 +3,7 @@
 use futures::{StreamExt, TryStreamExt, stream};
 use scp_client::{
     client::Client,
-    v1::{self, HistoryUnit},
+    v1::{self, HistoryUnit, response_time},
 };
 use serde::Serialize;
 
@@ -120,12 +120,8 @@ fn quantity(value: f32, unit: HistoryUnit) -> String {
         HistoryUnit::BytesPerSecond => format!("{}/s", bytes(value as u64)),
         HistoryUnit::PerSecond => format!("{value:.2}/s"),
         HistoryUnit::Count => format!("{value:.0}"),
-        HistoryUnit::Seconds => milliseconds((value * 1000.0).round() as u64),
+        HistoryUnit::Seconds => response_time((value * 1000.0).round() as u64),
     }
-}
-
-fn milliseconds(count: u64) -> String {
-    format!("{count} ms")
 }
 
 fn describe_now(load: &v1::History, name: &str, limit: Option<&str>) -> String {
@@ -157,8 +153,8 @@ pub fn describe_database(diagnosis: &v1::DatabaseDiagnosis) -> String {
     let queries = diagnosis.slow_queries.iter().map(|query| {
         [
             query.runs.to_string(),
-            milliseconds(query.mean_ms),
-            milliseconds(query.longest_ms),
+            response_time(query.mean_ms),
+            response_time(query.longest_ms),
             query.statement.clone(),
         ]
     });
@@ -178,8 +174,8 @@ pub fn describe(diagnosis: &v1::AppDiagnosis) -> String {
         [
             name(page),
             page.slow_requests.to_string(),
-            milliseconds(page.mean_ms),
-            milliseconds(page.longest_ms),
+            response_time(page.mean_ms),
+            response_time(page.longest_ms),
         ]
     });
     let failing = diagnosis.failing_pages.iter().map(|page| {

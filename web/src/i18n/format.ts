@@ -13,6 +13,7 @@ function formatTime(time: string | number, options: Intl.DateTimeFormatOptions):
 }
 
 export const dateTime = (time: string | number) => formatTime(time, { dateStyle: "medium", timeStyle: "medium" });
+export const dateMinute = (time: string | number) => formatTime(time, { dateStyle: "medium", timeStyle: "short" });
 export const clock = (time: string | number) => formatTime(time, { timeStyle: "medium" });
 export const hourMinute = (time: string | number) => formatTime(time, { timeStyle: "short" });
 export const day = (time: string | number) => formatTime(time, { day: "numeric", month: "short" });

@@ -2,7 +2,7 @@
 import { projectName, projects } from "../api/access";
 import { codeOf } from "../api/coded";
 import { isEnglish, language } from ".";
-import { dateTime } from "./format";
+import { dateMinute, dateTime, number } from "./format";
 import { phase, word } from "./words";
 
 export interface Part {
@@ -14,6 +14,9 @@ export interface Part {
 const COMMAND =
   /^(scpctl|systemctl|timedatectl|journalctl|echo|df|dmesg|smartctl|mdadm|cat|iptables-legacy|nft|ip|apt-get) /;
 const TIME = /^\d{4}-\d\d-\d\dT[\d:.]+Z$/;
+/** A forecast has no seconds. */
+const MINUTE = /T\d\d:\d\dZ$/;
+const SECONDS = /^[\d.]+ s$/;
 /** Two words in a row; not a list of names, or a number with its unit. */
 const PROSE = /[a-z]{2} [a-z]/i;
 
@@ -24,14 +27,17 @@ function withCommands(text: string, kind?: "english"): Part[] {
   return pieces.map((piece, at) => ({ text: piece, kind: at % 2 === 1 ? "code" : kind }));
 }
 
-const localTime = (text: string) => (TIME.test(text) && !Number.isNaN(Date.parse(text)) ? dateTime(text) : text);
+const isTime = (text: string) => TIME.test(text) && !Number.isNaN(Date.parse(text));
+const localTime = (text: string) => (isTime(text) ? (MINUTE.test(text) ? dateMinute : dateTime)(text) : text);
 
 /** Only after "at" and "as of": a time in a command has to stay as it is. */
 const withLocalTimes = (part: Part): Part =>
   part.kind === "code" ? part : { ...part, text: part.text.replace(/(?<= at | as of )\S+Z\b/g, localTime) };
 
 function parameter(name: string, value: string): Part[] {
-  if (TIME.test(value) && !Number.isNaN(Date.parse(value))) return [{ text: dateTime(value) }];
+  if (isTime(value)) return [{ text: localTime(value) }];
+  if (name.startsWith("duration") && SECONDS.test(value))
+    return [{ text: `${number(Number.parseFloat(value))}\u00a0s` }];
   // A refusal knows only the id of a project.
   if (name === "project" && projects().some(({ id }) => id === value)) return [{ text: projectName(value) }];
   if (isEnglish() || isTranslated(value)) return partsOf(value);

@@ -102,3 +102,24 @@ pub struct SlowQuery {
     pub mean_ms: u64,
     pub longest_ms: u64,
 }
+
+/// A request's or a query's time as the console's tables show it: `250 ms`, `1 s` or `1.1 s`.
+pub fn response_time(ms: u64) -> String {
+    if ms < 1000 {
+        return format!("{ms} ms");
+    }
+    format!("{} s", (ms as f64 / 100.0).round() / 10.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_in_seconds_from_one_second_on() {
+        assert_eq!(
+            [999, 1000, 1049, 1122, 12_350].map(response_time),
+            ["999 ms", "1 s", "1 s", "1.1 s", "12.4 s"]
+        );
+    }
+}

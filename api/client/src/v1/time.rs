@@ -14,6 +14,15 @@ use utoipa::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Time(pub Timestamp);
 
+impl Time {
+    /// The time without its seconds, as in `2027-01-10T09:13Z`. It is for estimates that people read.
+    pub fn to_the_minute(self) -> String {
+        let exact = self.to_string();
+        let (minute, _) = exact.rsplit_once(':').expect("a time has seconds");
+        format!("{minute}Z")
+    }
+}
+
 impl std::fmt::Display for Time {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // RFC 3339 ends with the year 9999, so later times are shown as the latest that it can express.
@@ -98,5 +107,10 @@ mod tests {
         assert_eq!(Time(Timestamp(u64::MAX)).to_string(), "9999-12-31T23:59:59.999Z");
         assert_eq!("1970-01-01T01:00:00+01:00".parse(), Ok(Time(Timestamp(0))));
         assert!("1969-12-31T23:59:59Z".parse::<Time>().is_err());
+    }
+
+    #[test]
+    fn an_estimate_has_no_seconds() {
+        assert_eq!(Time(Timestamp(119_999)).to_the_minute(), "1970-01-01T00:01Z");
     }
 }

@@ -12,7 +12,7 @@ scp_model::catalogue! {
     event_logged_in_with_recovery_code(subject) = "{subject} logged in with a recovery code";
     event_founded(subject) = "{subject} was founded";
     event_has_new_settings(subject) = "{subject} has new settings";
-    event_has_new_profile(subject) = "{subject} has a new profile";
+    event_updated_details(subject) = "{subject} updated its details, such as its software, address or capacity";
     event_draining_vms_move_away(subject) = "{subject} is draining: its VMs move away";
     event_up_again(subject) = "{subject} is up again";
     event_used_by_node(subject, node) = "{subject} was used by node {node}";
@@ -62,6 +62,7 @@ scp_model::catalogue! {
     event_has_stale_replica_on_node_commits(subject, node) = "{subject} has a stale replica on node {node}, and commits do not wait for it";
     event_no_longer_has_member_on(subject, node) = "{subject} no longer has a member on node {node}";
     event_started_switchover_from_primary_on(subject, node) = "{subject} started a switchover from its primary on node {node}";
+    event_lost_instance_with_node(subject, value, node) = "{subject} lost its instance {value} when node {node} went down";
     event_lost_primary_on_node_failover(subject, node) = "{subject} lost its primary on node {node}: failover started";
     event_has_primary_on_node(subject, node) = "{subject} has its primary on node {node}";
     event_declared_down_silent_for_ms(subject, value, silent, value3) = "{subject} was declared down: silent for {value} ms at the leader, and at {silent} of {value3} observers";

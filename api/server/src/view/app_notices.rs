@@ -57,6 +57,9 @@ pub(super) fn sentence(state: &State, subject: &Text, event: &AppEvent) -> Text 
         AppEvent::InstanceUnhealthy { job, node, why } => {
             texts::event_has_unhealthy_instance_on_node(subject, &job.label(), &name(*node), why)
         }
+        AppEvent::InstanceFailed { job, node, why } if terms::server_lost(&name(*node)) == *why => {
+            texts::event_lost_instance_with_node(subject, &job.label(), &name(*node))
+        }
         AppEvent::InstanceFailed { job, node, why } => {
             terms::event_lost_on_node(subject, &job.label(), &name(*node), why)
         }
@@ -226,5 +229,26 @@ fn expiry_message(
         Some(terms::certificate_expired_at(host, &time))
     } else {
         Some(terms::certificate_expires_at(host, &time))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use scp_model::{NodeId, app::status::Job};
+
+    use super::*;
+
+    #[test]
+    fn the_loss_of_an_instance_with_its_server_names_the_server_once() {
+        let state = State::default();
+        let node = NodeId(3);
+        let name = node_reference(&state, node).name;
+        let worded = |why: String| {
+            sentence(&state, &Text::from("shop"), &AppEvent::InstanceFailed { job: Job::Web(0), node, why })
+        };
+
+        let lost = worded(terms::server_lost(&name).into());
+        assert_eq!(lost, format!("shop lost its instance web.0 when node {name} went down"));
+        assert_eq!(worded("it exited".into()), format!("shop lost web.0 on node {name}: it exited"));
     }
 }

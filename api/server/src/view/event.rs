@@ -203,7 +203,7 @@ fn sentence(state: &State, event: &Event) -> Text {
         EventKind::CityInitialised { .. } => texts::event_founded(subject),
         EventKind::SettingsChanged => texts::event_has_new_settings(subject),
         EventKind::NodeAdmitted { .. } => terms::event_joined(subject),
-        EventKind::NodeChanged => texts::event_has_new_profile(subject),
+        EventKind::NodeChanged => texts::event_updated_details(subject),
         EventKind::NodeSchedulableSet { schedulable: true } => texts::event_takes_new_vms(subject),
         EventKind::NodeSchedulableSet { schedulable: false } => {
             texts::event_cordoned_takes_no_new_vms(subject)

@@ -192,7 +192,9 @@ fn query(evidence: &DatabaseEvidence, pages: Tally) -> Option<v1::LikelyCause> {
     if start.len() < statement.len() {
         start.push('…');
     }
-    Some(cause(Kind::Query, texts::likely_query(&evidence.database.name, &runs.mean_ms(), &start), None))
+
+    let message = texts::likely_query(&evidence.database.name, &v1::response_time(runs.mean_ms()), &start);
+    Some(cause(Kind::Query, message, Some(texts::likely_examine_query())))
 }
 
 /// A release that has been worse than its predecessor from its start, and still is.
@@ -202,11 +204,11 @@ fn release(evidence: &Evidence) -> Option<v1::LikelyCause> {
         return None;
     }
 
-    let ms = |served: Served| (served.mean_s() * 1000.0).round();
+    let mean = |served: Served| v1::response_time((served.mean_s() * 1000.0).round() as u64);
     let message = if first.fails_more_than(before) && latest.fails_more_than(before) {
         texts::likely_release_fails(&number, &(100.0 * latest.failing_share()).round())
     } else if first.is_slower_than(before) && latest.is_slower_than(before) {
-        texts::likely_release_slow(&number, &ms(latest), &ms(before))
+        texts::likely_release_slow(&number, &mean(latest), &mean(before))
     } else {
         return None;
     };
@@ -262,10 +264,9 @@ mod tests {
     fn a_query_is_named_only_if_the_pages_wait_for_it() {
         let with =
             |runs| shop(vec![at("/report", slow(5, 3100))], vec![(Topic::Query("SELECT ?".into()), runs)]);
-        assert_eq!(
-            likely_cause(&with(slow(5, 3000))).unwrap().message,
-            "slow pages wait for a query that takes 3000 ms in database orders: SELECT ?"
-        );
+        let named = likely_cause(&with(slow(5, 3000))).unwrap();
+        assert_eq!(named.message, "slow pages wait for a query that takes 3 s in database orders: SELECT ?");
+        assert!(named.remedy.unwrap().contains("EXPLAIN"));
         assert_eq!(kind(&with(slow(5, 300))), None);
         assert_eq!(kind(&with(slow(50, 3000))), None, "a job runs it");
     }

@@ -128,7 +128,7 @@ pub(super) fn warn_of_city(filling: &[Measured], out: &mut Warnings) {
     for Measured { view, .. } in
         filling.iter().filter(|measured| measured.project.is_none()).take(WARNINGS_EACH)
     {
-        let Some(time) = view.full_at.map(to_the_minute) else { continue };
+        let Some(time) = view.full_at.map(v1::Time::to_the_minute) else { continue };
         let name = &view.name;
         let Some(server) = view.node.as_ref().map(|node| &node.name) else {
             let remedy =
@@ -157,7 +157,7 @@ pub(super) fn warn_of_projects(state: &State, filling: &[Measured], names: Namin
         let count = counts.entry(project).or_default();
         *count += 1;
         if *count <= WARNINGS_EACH {
-            let message = texts::object_full_at(&object, &to_the_minute(time));
+            let message = texts::object_full_at(&object, &time.to_the_minute());
             out.add(code, message, remedy).about(&measured.view.id).of_project(Some(project));
         }
     }
@@ -185,8 +185,4 @@ fn advice(state: &State, measured: &Measured, names: Naming<'_>) -> Option<(&'st
 
     let resize = format!("scpctl volume resize {id} {}MiB", 2 * size_mib);
     Some(("volume_runs_out", terms::named_volume(&name), texts::check_guest_then_enlarge().colon(&resize)))
-}
-
-fn to_the_minute(time: v1::Time) -> v1::Time {
-    v1::Time(Timestamp(time.0.0 / 60_000 * 60_000))
 }

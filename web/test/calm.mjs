@@ -19,7 +19,7 @@ export async function checkAppTabs(visitor) {
 
 /** A test's city always has warnings, so this leaves out what appears only while something is wrong or undone. */
 function heightWhenAllIsWell() {
-  const parts = ":is(ul:has(> .incident), section:has(> .checklist), .hero .affected)";
+  const parts = ":is(ul:has(> .incident), section:has(> .checklist), .hero .affected, .services .why)";
   const hidden = [...document.querySelectorAll(`main ${parts}`)];
   for (const part of hidden) part.style.display = "none";
   const height = document.documentElement.scrollHeight;

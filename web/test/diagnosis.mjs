@@ -31,6 +31,8 @@ async function namesCause({ main }, sentence) {
   assert.doesNotMatch(await cause.innerText(), /scpctl/, "the remedy names a button");
 }
 
+const overviewNames = ({ main }, cause) => main.locator(".services .why", { hasText: cause }).waitFor();
+
 async function slowQuery(member) {
   await openService(member, "reports");
   await namesCause(member, /wait for a query .* in database reports: SELECT SLEEP\(\?\), \?/);
@@ -41,6 +43,7 @@ async function slowQuery(member) {
 }
 
 async function failingPage(member) {
+  await overviewNames(member, "/permit.php");
   await openService(member, "permits");
   await namesCause(member, /GET \/permit\.php\?plots=\* has failed \d+ times in five minutes, with status 500/);
   await link(member.main, "See the evidence").click();
@@ -51,6 +54,7 @@ async function failingPage(member) {
 }
 
 async function memoryLimit(member) {
+  await overviewNames(member, "exports has reached its memory limit");
   await openService(member, "exports");
   await namesCause(member, /exports has reached its memory limit of 128 MiB/);
 }

@@ -47,6 +47,21 @@ test("the overview has one line for each service, and the failing ones first", (
   assert.equal(String(lines.map((it) => `${it.item.name} ${it.text}`)), "front Down,shop Running,files Ready");
 });
 
+test("an application with a likely cause is not green, and a worse verdict stays", () => {
+  const app = (name, state) => ({ id: name, name, phase: "running", verdict: { state } });
+  const apps = [app("calm", "working"), app("dead", "down"), app("permits", "working")];
+  const troubles = ["dead", "permits"].map((id) => ({ app: { id }, cause: { message: "killed" } }));
+  const lines = ui.servicesOf({ apps, databases: [], vms: [], volumes: [] }, [], [], troubles);
+  assert.deepEqual(
+    lines.map(({ item, tone, text, cause }) => [item.name, tone, text, cause]),
+    [
+      ["dead", "bad", "Down", "killed"],
+      ["permits", "warn", "Has problems", "killed"],
+      ["calm", "good", "Running", undefined],
+    ],
+  );
+});
+
 test("a forecast has no seconds, and other times keep theirs", () => {
   assert.doesNotMatch(ui.say("it will be full at 2027-01-10T09:13Z if it grows"), /:\d\d:|Z/);
   assert.match(ui.say("it expired at 2027-01-10T09:13:00.000Z"), /:\d\d:00/);

@@ -110,6 +110,8 @@ pub struct TestCluster {
     pub probes: Mutex<fn(&Target) -> Option<Outcome>>,
     /// The metrics history that each node returns for any object; `None` makes the node hang.
     pub history: Mutex<BTreeMap<NodeId, Option<Vec<Row>>>>,
+    /// What each node has counted of any object.
+    pub tallies: Mutex<scp_backend::history::TallyReport>,
     /// The past verdicts that each node returns for any service.
     pub spans: Mutex<Vec<scp_backend::availability::Span>>,
     /// What the local node reports about space.
@@ -148,6 +150,7 @@ impl TestCluster {
             backups: Mutex::default(),
             probes: Mutex::new(|_| Some(Outcome::Passed)),
             history: Mutex::default(),
+            tallies: Mutex::default(),
             spans: Mutex::default(),
             space: Mutex::default(),
             seen_as: OnceLock::new(),
@@ -379,7 +382,7 @@ impl Nodes for TestCluster {
                 let items = it.selection.objects(node).into_iter().map(record).collect();
                 it.reply(&Found { replicas_of: Vec::new(), items })
             }
-            NodeRequest::GetTallies(it) => it.reply(&Default::default()),
+            NodeRequest::GetTallies(it) => it.reply(&self.tallies.lock().expect("no panic").clone()),
             NodeRequest::GetSpans(it) => {
                 let items = self.spans.lock().expect("no panic").clone();
                 it.reply(&Found { replicas_of: Vec::new(), items })

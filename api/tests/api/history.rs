@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use scp_backend::history::{LATENCY_BUCKETS, Row};
 use scp_client::v1::History;
-use scp_model::{NodeId, ResourceId};
+use scp_model::{
+    NodeId, ResourceId,
+    tally::{Tally, Topic},
+};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -56,6 +59,21 @@ async fn percentiles_come_from_the_sum_of_the_routers_histograms() {
     let ms = |name| first::<3>(&load, name).map(|value| value.map(|seconds| (seconds * 1000.0).round()));
     assert_eq!(ms("p50"), [Some(6.0), Some(11_220.0), None]);
     assert_eq!(ms("p95"), [Some(1122.0), Some(11_220.0), None]);
+}
+
+#[tokio::test]
+async fn a_killed_process_is_trouble_for_those_who_may_see_the_application() {
+    let city = FakeCity::new().await;
+    push(&city, "member", "shop", json!({})).await.ok();
+    assert_eq!(city.get("reader", "/v1/app-troubles").await.ok()["items"], json!([]));
+
+    let kill = (Topic::Memory { service: None, limit_mib: 128 }, Tally { failures: 1, ..Tally::default() });
+    city.cluster.tallies.lock().expect("no panic").tallies.push(kill);
+
+    let troubles = city.get("reader", "/v1/app-troubles").await.ok();
+    assert_eq!(troubles["items"][0]["app"]["name"], "shop");
+    assert_eq!(troubles["items"][0]["cause"]["kind"], "memory");
+    assert_eq!(city.get("operator", "/v1/app-troubles").await.ok()["items"], json!([]));
 }
 
 #[tokio::test]

@@ -10,6 +10,9 @@ routes! {
     diagnose_app(name: &str = ID_OR_NAME): get "/v1/apps/{name}/diagnosis", query: DiagnosisQuery
         => 200: AppDiagnosis, fn diagnose_app(&query);
 
+    /// The running applications whose trouble has a likely cause, whatever their verdicts.
+    list_app_troubles(): get "/v1/app-troubles", query: TroubleQuery => 200: TroubleList;
+
     /// The variables that users have set, with their values, and the logins of the bindings.
     app_env(name: &str = ID_OR_NAME): get "/v1/apps/{name}/env", query: OneQuery
         => 200: AppEnv, fn app_env(project);

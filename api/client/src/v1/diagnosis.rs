@@ -18,6 +18,27 @@ pub struct DiagnosisQuery {
     pub range: Option<HistoryRange>,
 }
 
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct TroubleQuery {
+    /// Only the applications of this project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TroubleList {
+    pub items: Vec<AppTrouble>,
+}
+
+/// An application with slow or failed requests, or a killed process, in the last five minutes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AppTrouble {
+    pub app: Reference,
+    pub cause: LikelyCause,
+}
+
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct AppDiagnosis {
     /// The cause comes from the last five minutes, whatever the range. It is absent unless the evidence is clear.

@@ -3,6 +3,7 @@
 use axum::extract::Path;
 use futures::{future::join_all, join};
 use scp_api_core::{
+    authorize::{Action, Scope},
     call::{Answer, Call},
     probes::{Prober, plan},
 };
@@ -11,6 +12,8 @@ use scp_model::{
     Kind, ResourceId, Timestamp,
     database::{Database, settings},
     resource::{Resource, ResourceKey},
+    tally::{Tally, Topic},
+    unit::sandbox::Power,
 };
 use scp_state::apps::AppRecord;
 use tokio::time::timeout;
@@ -23,10 +26,13 @@ use crate::{
     v1::{self, HistoryRange},
     view::{
         diagnosis as view,
-        likely_cause::{DatabaseEvidence, Evidence, RECENT_S, ShareEvidence, likely_cause},
+        likely_cause::{DatabaseEvidence, Evidence, RECENT_S, ShareEvidence, cause_of_trouble, likely_cause},
         services::percentages,
     },
 };
+
+/// Bounds the requests to each node that a list of troubles has in flight.
+const APPS_AT_A_TIME: usize = 32;
 
 pub(crate) async fn of_app(
     call: Call,
@@ -63,6 +69,43 @@ pub(crate) async fn of_app(
         failing_pages: view::pages(&counted.tallies, |page| page.failures),
         databases,
     })
+}
+
+pub(crate) async fn list_troubles(call: Call, Params(query): Params<v1::TroubleQuery>) -> Answer {
+    let project = query.project.as_deref().map(|text| call.find_project(text)).transpose()?;
+    let project = project.map(|project| project.id);
+
+    let mut apps: Vec<AppRecord<'_>> = call.state.apps().collect();
+    apps.retain(|app| {
+        let owner = app.resource.project;
+        app.spec.power == Power::Running
+            && (project.is_none() || owner == project)
+            && owner.is_some_and(|owner| call.allowed(Action::ResourceRead, Scope::Project(owner)))
+    });
+
+    let mut items = Vec::new();
+    for batch in apps.chunks(APPS_AT_A_TIME) {
+        let troubles: Vec<_> = batch.iter().map(|app| trouble_of(&call, *app)).collect();
+        items.extend(join_all(troubles).await.into_iter().flatten());
+    }
+    call.ok(&v1::TroubleList { items })
+}
+
+/// An application without slow or failed requests and without kills costs only its tallies.
+async fn trouble_of(call: &Call, app: AppRecord<'_>) -> Option<v1::AppTrouble> {
+    let recent = tallies::read(call, app.resource, Object::App(app.resource.id), RECENT_S).await;
+    if !recent.tallies.iter().any(is_trouble) {
+        return None;
+    }
+
+    let evidence = gather_evidence(call, app).await;
+    let cause = cause_of_trouble(&evidence)?;
+    Some(v1::AppTrouble { app: evidence.app, cause })
+}
+
+fn is_trouble(counted: &(Topic, Tally)) -> bool {
+    let (topic, tally) = counted;
+    matches!(topic, Topic::Page { .. }) || tally.failures > 0
 }
 
 pub(crate) async fn of_database(
@@ -122,6 +165,7 @@ async fn gather_evidence(call: &Call, app: AppRecord<'_>) -> Evidence {
         tallies: recent.tallies,
         databases,
         shares: shares.into_iter().flatten().collect(),
+        served: view::recently_served(&hour, call.cluster().now()),
         release: view::recent_release(app, &hour, call.cluster().now()),
     }
 }

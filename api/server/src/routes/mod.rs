@@ -124,6 +124,7 @@ fn city() -> OpenApiRouter<Server> {
         .routes(route!(show_status, status::show))
         .routes(route!(show_history, history::show_history))
         .routes(route!(diagnose_app, diagnosis::of_app))
+        .routes(route!(list_app_troubles, diagnosis::list_troubles))
         .routes(route!(diagnose_database, diagnosis::of_database))
         .routes(route!(show_availability, history::show_availability))
         .routes(route!(list_space, space::list))

@@ -136,6 +136,12 @@ pub(crate) fn recent_release(
     })
 }
 
+/// The requests of the last five minutes. `hour` is the application's last hour.
+pub(crate) fn recently_served(hour: &v1::History, now: Timestamp) -> Served {
+    let now_s = now.0 / 1000;
+    served(hour, now_s.saturating_sub(RECENT_S), now_s)
+}
+
 /// Adds up the steps that lie wholly between two times.
 fn served(history: &v1::History, from_s: u64, until_s: u64) -> Served {
     let value = |name: &str, step: u64| {

@@ -40,6 +40,7 @@ pub(crate) struct Evidence {
     pub(crate) tallies: Tallies,
     pub(crate) databases: Vec<DatabaseEvidence>,
     pub(crate) shares: Vec<ShareEvidence>,
+    pub(crate) served: Served,
     pub(crate) release: Option<ReleaseEvidence>,
 }
 
@@ -116,6 +117,13 @@ pub(crate) fn likely_cause(evidence: &Evidence) -> Option<v1::LikelyCause> {
         .or_else(|| page(evidence, pages))
         .or_else(|| memory(evidence, is_short_of_memory))
         .or_else(|| share(evidence, SHARE_FILLING_PERCENT))
+}
+
+/// The cause that the overview shows. It omits a failing page that is a small part of the requests, such as one that a scanner has found.
+pub(crate) fn cause_of_trouble(evidence: &Evidence) -> Option<v1::LikelyCause> {
+    let cause = likely_cause(evidence)?;
+    let is_minor = cause.kind == Kind::Page && !evidence.served.fails_more_than(Served::default());
+    if is_minor { None } else { Some(cause) }
 }
 
 fn cause(kind: Kind, message: Text, remedy: Option<Text>) -> v1::LikelyCause {
@@ -253,7 +261,14 @@ mod tests {
     fn shop(tallies: Tallies, of_database: Tallies) -> Evidence {
         let database =
             DatabaseEvidence { database: named("orders"), tallies: of_database, connections_allowed: 128 };
-        Evidence { app: named("shop"), tallies, databases: vec![database], shares: Vec::new(), release: None }
+        Evidence {
+            app: named("shop"),
+            tallies,
+            databases: vec![database],
+            shares: Vec::new(),
+            served: Served::default(),
+            release: None,
+        }
     }
 
     fn kind(evidence: &Evidence) -> Option<Kind> {
@@ -279,6 +294,19 @@ mod tests {
         assert_eq!(of(vec![at("/a", failing(2, 500))]), None);
         assert_eq!(of(vec![at("/a", failing(60, 503))]), None);
         assert_eq!(of(Vec::new()), None);
+    }
+
+    #[test]
+    fn a_failing_page_is_trouble_from_five_failures_and_a_tenth_of_the_requests() {
+        let is_trouble = |requests: f64, errors: f64| {
+            let served = Served { requests, errors, waited_s: 0.0 };
+            let evidence =
+                Evidence { served, ..shop(vec![at("/a", failing(errors as u64, 500))], Vec::new()) };
+            cause_of_trouble(&evidence).is_some()
+        };
+        assert!(is_trouble(53.0, 26.0));
+        assert!(!is_trouble(1000.0, 26.0));
+        assert!(!is_trouble(4.0, 4.0));
     }
 
     #[test]

@@ -4,6 +4,7 @@ import type { Texts } from ".";
 export const texts = {
   Activity: ["Atividade", "Actividad", "Δραστηριότητα"],
   "Likely cause": ["Causa provável", "Causa probable", "Πιθανή αιτία"],
+  "Has problems": ["Com problemas", "Con problemas", "Έχει προβλήματα"],
   "See the evidence": ["Ver os indícios", "Ver los indicios", "Δείτε τα στοιχεία"],
   "{field} set to {value}": ["{field} = {value}", "{field} = {value}", "{field} = {value}"],
   Median: ["Mediana", "Mediana", "Διάμεσος"],

@@ -18,6 +18,27 @@ pub struct DiagnosisQuery {
     pub range: Option<HistoryRange>,
 }
 
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct TroubleQuery {
+    /// Only the applications of this project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TroubleList {
+    pub items: Vec<AppTrouble>,
+}
+
+/// An application with slow or failed requests, or a killed process, in the last five minutes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AppTrouble {
+    pub app: Reference,
+    pub cause: LikelyCause,
+}
+
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct AppDiagnosis {
     /// The cause comes from the last five minutes, whatever the range. It is absent unless the evidence is clear.
@@ -105,4 +126,25 @@ pub struct SlowQuery {
     pub runs: u64,
     pub mean_ms: u64,
     pub longest_ms: u64,
+}
+
+/// A request's or a query's time as the console's tables show it: `250 ms`, `1 s` or `1.1 s`.
+pub fn response_time(ms: u64) -> String {
+    if ms < 1000 {
+        return format!("{ms} ms");
+    }
+    format!("{} s", (ms as f64 / 100.0).round() / 10.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_in_seconds_from_one_second_on() {
+        assert_eq!(
+            [999, 1000, 1049, 1122, 12_350].map(response_time),
+            ["999 ms", "1 s", "1 s", "1.1 s", "12.4 s"]
+        );
+    }
 }

@@ -40,6 +40,7 @@ pub(crate) struct Evidence {
     pub(crate) tallies: Tallies,
     pub(crate) databases: Vec<DatabaseEvidence>,
     pub(crate) shares: Vec<ShareEvidence>,
+    pub(crate) served: Served,
     pub(crate) release: Option<ReleaseEvidence>,
 }
 
@@ -118,6 +119,13 @@ pub(crate) fn likely_cause(evidence: &Evidence) -> Option<v1::LikelyCause> {
         .or_else(|| share(evidence, SHARE_FILLING_PERCENT))
 }
 
+/// The cause that the overview shows. It omits a failing page that is a small part of the requests, such as one that a scanner has found.
+pub(crate) fn cause_of_trouble(evidence: &Evidence) -> Option<v1::LikelyCause> {
+    let cause = likely_cause(evidence)?;
+    let is_minor = cause.kind == Kind::Page && !evidence.served.fails_more_than(Served::default());
+    if is_minor { None } else { Some(cause) }
+}
+
 fn cause(kind: Kind, message: Text, remedy: Option<Text>) -> v1::LikelyCause {
     v1::LikelyCause { kind, message: message.into(), remedy: remedy.map(String::from) }
 }
@@ -192,7 +200,9 @@ fn query(evidence: &DatabaseEvidence, pages: Tally) -> Option<v1::LikelyCause> {
     if start.len() < statement.len() {
         start.push('…');
     }
-    Some(cause(Kind::Query, texts::likely_query(&evidence.database.name, &runs.mean_ms(), &start), None))
+
+    let message = texts::likely_query(&evidence.database.name, &v1::response_time(runs.mean_ms()), &start);
+    Some(cause(Kind::Query, message, Some(texts::likely_examine_query())))
 }
 
 /// A release that has been worse than its predecessor from its start, and still is.
@@ -202,11 +212,11 @@ fn release(evidence: &Evidence) -> Option<v1::LikelyCause> {
         return None;
     }
 
-    let ms = |served: Served| (served.mean_s() * 1000.0).round();
+    let mean = |served: Served| v1::response_time((served.mean_s() * 1000.0).round() as u64);
     let message = if first.fails_more_than(before) && latest.fails_more_than(before) {
         texts::likely_release_fails(&number, &(100.0 * latest.failing_share()).round())
     } else if first.is_slower_than(before) && latest.is_slower_than(before) {
-        texts::likely_release_slow(&number, &ms(latest), &ms(before))
+        texts::likely_release_slow(&number, &mean(latest), &mean(before))
     } else {
         return None;
     };
@@ -251,7 +261,14 @@ mod tests {
     fn shop(tallies: Tallies, of_database: Tallies) -> Evidence {
         let database =
             DatabaseEvidence { database: named("orders"), tallies: of_database, connections_allowed: 128 };
-        Evidence { app: named("shop"), tallies, databases: vec![database], shares: Vec::new(), release: None }
+        Evidence {
+            app: named("shop"),
+            tallies,
+            databases: vec![database],
+            shares: Vec::new(),
+            served: Served::default(),
+            release: None,
+        }
     }
 
     fn kind(evidence: &Evidence) -> Option<Kind> {
@@ -262,10 +279,9 @@ mod tests {
     fn a_query_is_named_only_if_the_pages_wait_for_it() {
         let with =
             |runs| shop(vec![at("/report", slow(5, 3100))], vec![(Topic::Query("SELECT ?".into()), runs)]);
-        assert_eq!(
-            likely_cause(&with(slow(5, 3000))).unwrap().message,
-            "slow pages wait for a query that takes 3000 ms in database orders: SELECT ?"
-        );
+        let named = likely_cause(&with(slow(5, 3000))).unwrap();
+        assert_eq!(named.message, "slow pages wait for a query that takes 3 s in database orders: SELECT ?");
+        assert!(named.remedy.unwrap().contains("EXPLAIN"));
         assert_eq!(kind(&with(slow(5, 300))), None);
         assert_eq!(kind(&with(slow(50, 3000))), None, "a job runs it");
     }
@@ -278,6 +294,19 @@ mod tests {
         assert_eq!(of(vec![at("/a", failing(2, 500))]), None);
         assert_eq!(of(vec![at("/a", failing(60, 503))]), None);
         assert_eq!(of(Vec::new()), None);
+    }
+
+    #[test]
+    fn a_failing_page_is_trouble_from_five_failures_and_a_tenth_of_the_requests() {
+        let is_trouble = |requests: f64, errors: f64| {
+            let served = Served { requests, errors, waited_s: 0.0 };
+            let evidence =
+                Evidence { served, ..shop(vec![at("/a", failing(errors as u64, 500))], Vec::new()) };
+            cause_of_trouble(&evidence).is_some()
+        };
+        assert!(is_trouble(53.0, 26.0));
+        assert!(!is_trouble(1000.0, 26.0));
+        assert!(!is_trouble(4.0, 4.0));
     }
 
     #[test]

@@ -18,6 +18,8 @@ pub enum Risk {
     ServerAccess,
     UnknownHosts,
     LowMemory,
+    GuessedMemory,
+    UnlockedMemory,
     OutdatedLanguage,
     DefaultPasswords,
     PersonalData,
@@ -39,6 +41,8 @@ impl Risk {
             Self::ServerAccess => "no access to Docker's host",
             Self::UnknownHosts => "hosts that the file lacks",
             Self::LowMemory => "too little memory",
+            Self::GuessedMemory => "guessed memory limits",
+            Self::UnlockedMemory => "memory that cannot be locked",
             Self::OutdatedLanguage => "a language version without security updates",
             Self::DefaultPasswords => "default passwords or keys",
             Self::PersonalData => "personal data",
@@ -79,7 +83,12 @@ impl Analysis {
     }
 
     pub(super) fn risk_level(&self) -> Level {
-        match self.risks().len() {
+        let risks = self.risks();
+        if risks.contains(&Risk::Refused.title()) {
+            return Level::High;
+        }
+
+        match risks.len() {
             0 => Level::Low,
             1 | 2 => Level::Medium,
             _ => Level::High,

@@ -128,7 +128,7 @@ impl Prepared {
         let dockerfile = options.file.as_deref().filter(|file| is_dockerfile(file));
         let mut project = match dockerfile {
             Some(file) => Project::of_dockerfile(file, options),
-            None => super::read_at(&read_file, name, options, &home)?,
+            None => super::read_at(&read_file, name, options, self.folder.as_deref(), &home)?,
         };
 
         let mut builds = project.plan_builds(&read_file, before)?;
@@ -146,6 +146,7 @@ impl Prepared {
         let folder = Folder { read_file: &read_mounted, has_files: &has_files, list: &list };
 
         project.replace_helpers(folder, before);
+        project.replace_bound_folders(folder, before);
         let contents = |source: &str| host::contents(self.folder.as_deref(), source);
         let mut record = project.replace_host_folders(&contents, before);
         if before.is_none() {

@@ -29,7 +29,7 @@ static LOCAL_URL: LazyLock<Regex> =
 /// A host name, alone or in a URL, that no town has.
 static EXAMPLE_HOST: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
-        r"^(https?://)?([0-9A-Za-z_-]+\.)*(localhost|local|example\.(com|org|net)|(your|my)?-?domain\.(com|org|tld))($|[:/])",
+        r"^(https?://)?([0-9A-Za-z_-]+\.)*(localhost|local|[0-9a-z-]+\.test|example\.(com|org|net)|(your|my)?-?domain\.(com|org|tld))($|[:/])",
     )
 });
 

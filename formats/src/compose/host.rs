@@ -217,7 +217,7 @@ impl Project {
     }
 
     /// Returns the key of a folder's volume, which it declares if needed. The path is the volume's name.
-    fn volume_of_folder(&mut self, folder: &str) -> String {
+    pub(super) fn volume_of_folder(&mut self, folder: &str) -> String {
         if let Some((key, _)) = self.volumes.iter().find(|(_, volume)| volume.name == folder) {
             return key.clone();
         }

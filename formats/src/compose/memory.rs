@@ -2,7 +2,7 @@
 //!
 //! Docker sets no limit by default, so a file that states a heap often states no limit. Here every service has one.
 
-use std::sync::LazyLock;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 use regex::Regex;
 use scp_client::v1;
@@ -18,6 +18,8 @@ use crate::{advisor::Risk, detect::index::pattern, texts};
 const LIMIT_MIB_MAX: u64 = 65_536;
 /// The least memory beside a heap, for code, stacks and buffers.
 const OVERHEAD_MIB_MIN: u64 = 256;
+/// Among this many images whose memory nothing states, one probably needs more than it gets.
+const MANY_IMAGES: usize = 5;
 /// Endings of the variables whose whole value is a heap's size, such as `SOLR_HEAP=2g`.
 const HEAP_VARIABLES: [&str; 5] = ["HEAP", "HEAP_SIZE", "HEAP_MAX__SIZE", "XMX", "MAXIMUM_MEMORY"];
 /// Limits in MiB for large software, with the endings of its images' names. They are estimates.
@@ -26,11 +28,12 @@ const LARGE_IMAGES: [(u64, &str); 3] = [
     (
         2048,
         "elasticsearch opensearch logstash kibana graylog cassandra neo4j clickhouse-server metabase xwiki geoserver \
-         immich-server immich-machine-learning rocket.chat stirling-pdf collabora/code sharelatex openproject",
+         immich-server immich-machine-learning rocket.chat stirling-pdf collabora/code sharelatex openproject litellm",
     ),
     (
         4096,
-        "gitlab-ce gitlab-ee documentserver sonarqube nexus3 mssql/server clamav jira-software confluence",
+        "gitlab-ce gitlab-ee documentserver sonarqube nexus3 mssql/server clamav jira-software confluence \
+         budibase/database",
     ),
 ];
 
@@ -43,6 +46,10 @@ impl Project {
     /// Raises the limits that the file does not state, and warns of stated ones that are too low. `stated_mib` is
     /// this push's limit for the services without one.
     pub(super) fn fit_memory(&mut self, stated_mib: Option<u64>, before: Option<&v1::App>) {
+        if before.is_none() && stated_mib.is_none() {
+            self.report_guessed_memory();
+        }
+
         let default_mib = stated_mib.or(before.map(|before| before.memory_mib)).unwrap_or(MEMORY_MIB);
         for (name, service) in &mut self.services {
             let Some(heap_mib) = service.heap_mib() else {
@@ -80,6 +87,17 @@ impl Project {
                     texts::raise_limit_or_reduce_heap(),
                 );
             }
+        }
+    }
+
+    fn report_guessed_memory(&mut self) {
+        let is_guessed =
+            |service: &&Service| service.spec.memory_mib.is_none() && service.heap_mib().is_none();
+        let guessed = self.services.values().filter(is_guessed);
+        let images: BTreeSet<&str> = guessed.filter_map(|service| service.spec.image.as_deref()).collect();
+        if images.len() >= MANY_IMAGES {
+            let message = texts::memory_guessed(&images.len());
+            self.report.risk(Risk::GuessedMemory, &self.place, message, texts::memory_state_limits());
         }
     }
 }

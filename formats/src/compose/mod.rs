@@ -10,6 +10,7 @@
 //! - Aliases, variables, `include` and `extends` expand to a bounded size.
 //! - No finding quotes a service's variables or arguments, which may be secrets.
 
+mod bound_folders;
 mod build;
 mod city;
 mod composition;
@@ -39,6 +40,7 @@ mod yaml;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -106,6 +108,8 @@ pub struct Service {
     exposed: Vec<u16>,
     /// The mounts that are not yet in `spec`, because their sources are outside the project's folder.
     host_mounts: Vec<HostMount>,
+    /// The paths under `env_file`.
+    env_files: Vec<String>,
     volumes_from: Vec<Node>,
     /// The addresses that the file gives it in Docker's networks.
     fixed_addresses: Vec<String>,
@@ -122,6 +126,8 @@ pub struct Service {
 
 struct Reader<'a> {
     read_file: ReadFile<'a>,
+    /// Where the project's folder is on the user's computer. An upload has none.
+    folder: Option<PathBuf>,
     /// The main file's directory in the project's folder. See [`upper_folder`].
     home: String,
     report: Report,
@@ -153,13 +159,20 @@ struct Reader<'a> {
 /// Reads a Compose project. Fails if a file is missing or is not YAML. All other faults are
 /// [findings](Project::findings).
 pub fn read(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions) -> Result<Project> {
-    read_at(read_file, name, options, "")
+    read_at(read_file, name, options, None, "")
 }
 
 /// Like [`read`], for a main file in the directory `home`, at which the paths of `options` start too.
-fn read_at(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions, home: &str) -> Result<Project> {
+fn read_at(
+    read_file: ReadFile<'_>,
+    name: &str,
+    options: &ComposeOptions,
+    folder: Option<&Path>,
+    home: &str,
+) -> Result<Project> {
     let mut reader = Reader {
         read_file,
+        folder: folder.map(Path::to_path_buf),
         home: home.to_owned(),
         report: Report::default(),
         variables: options.variables.clone(),

@@ -33,7 +33,7 @@ fn bound_folder(options: &mut Node) -> Option<(String, Place)> {
     let is_bind = options.text_of("o")?.split(',').any(|option| option.trim() == BIND);
     let device = options.get_mut("device")?;
     let folder = device.text()?;
-    (is_bind && folder.starts_with('/')).then(|| (folder.to_owned(), device.place.clone()))
+    (is_bind && folder.starts_with(['/', '.'])).then(|| (folder.to_owned(), device.place.clone()))
 }
 
 impl Reader<'_> {

@@ -17,6 +17,8 @@ pub(super) const NOT_HTTP: [u16; 35] = [
 /// Ports of search engines, and of the consoles of mail catchers and queues. These often have no login, so
 /// only `--web` routes to them.
 const INTERNAL: [u16; 7] = [1080, 5555, 8025, 8123, 8983, 9200, 15672];
+/// The port of Elasticsearch and OpenSearch. Other software serves its site there.
+const SEARCH_PORT: u16 = 9200;
 /// Parts of the names of images that administer another service. They get the route only if nothing else can.
 const CONSOLES: [&str; 9] = [
     "adminer",
@@ -42,6 +44,8 @@ pub struct Port {
     pub published: String,
     pub address: String,
     pub protocol: String,
+    /// A label or variable tells a proxy to forward to it.
+    is_announced: bool,
     place: Place,
 }
 
@@ -53,7 +57,15 @@ impl Port {
             |port: &Self| matches!(port.first, 80 | 443) || matches!(port.published.as_str(), "80" | "443");
         let narrowest = front.iter().max_by_key(|port| (is_for_sites(port), port.is_bound()));
         let address = narrowest.map(|port| port.address.clone()).unwrap_or_default();
-        Self { first: number, last: number, published: "80".into(), address, protocol: "tcp".into(), place }
+        Self {
+            first: number,
+            last: number,
+            published: "80".into(),
+            address,
+            protocol: "tcp".into(),
+            is_announced: true,
+            place,
+        }
     }
 
     pub(super) fn is_public_http(&self) -> bool {
@@ -94,7 +106,7 @@ pub(super) fn read(node: Option<Node>, report: &mut Report) -> Vec<Port> {
         match range(&target) {
             Some((first, last)) if is_valid && first > 0 => {
                 let address = address.trim_matches(['[', ']']).to_owned();
-                ports.push(Port { first, last, published, address, protocol, place });
+                ports.push(Port { first, last, published, address, protocol, is_announced: false, place });
             }
             _ => report.expected(&place, texts::port_or_published_port_such()),
         }
@@ -227,7 +239,10 @@ impl Project {
     fn detected_port(&mut self, before: Option<&v1::App>) -> Option<(String, u16)> {
         let mut candidates: Vec<(&String, &Port)> = Vec::new();
         for (name, service) in self.services.iter().filter(|(_, service)| service.engine().is_none()) {
-            let is_http = |port: &&Port| port.may_be_http() && !INTERNAL.contains(&port.first);
+            let is_search = service.spec.image.as_deref().is_some_and(|image| image.contains("search"));
+            let is_site = |port: &Port| port.is_announced && port.first == SEARCH_PORT && !is_search;
+            let is_http =
+                |port: &&Port| port.may_be_http() && (is_site(port) || !INTERNAL.contains(&port.first));
             candidates.extend(service.ports.iter().filter(is_http).map(|port| (name, port)));
         }
         // Prefer the service that was published before. An update must not expose another, such as a database

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    path::Path,
 };
 
 use scp_client::v1::{AppService, AppServiceCheck};
@@ -40,6 +41,8 @@ impl Reader<'_> {
             self.report.refuse(&place, error, texts::rename_service());
         }
 
+        let path_of = |item: &Node| item.text().or_else(|| item.text_of("path")).map(str::to_owned);
+        let env_files = items(keys.get("env_file").cloned()).iter().filter_map(path_of).collect();
         let mut env = self.environment(&mut keys);
         let is_gateway = |item: &Node| item.text().is_some_and(|text| text.ends_with("host-gateway"));
         let (gateways, hosts): (Vec<Node>, Vec<Node>) =
@@ -108,6 +111,7 @@ impl Reader<'_> {
             ports,
             exposed,
             host_mounts,
+            env_files,
             volumes_from: items(keys.remove("volumes_from")),
             fixed_addresses,
             build,
@@ -168,6 +172,7 @@ impl Reader<'_> {
             let place = item.place.clone();
             let mut keys = self.report.long_form(item, "path");
             let file = self.report.text(keys.remove("path")).unwrap_or_default();
+            let file = self.relative_to_folder(&file).unwrap_or(file);
             let text = match self.report.flag(keys.remove("required")) {
                 Some(false) => self.optional_file(&file).map(Option::unwrap_or_default),
                 Some(true) | None => self.file(&file),
@@ -190,6 +195,12 @@ impl Reader<'_> {
         }
 
         variables
+    }
+
+    /// The path in the project's folder, for an absolute path that leads there.
+    fn relative_to_folder(&self, file: &str) -> Option<String> {
+        let inside = Path::new(file).strip_prefix(self.folder.as_ref()?).ok()?;
+        inside.to_str().map(str::to_owned)
     }
 
     fn aliases(&mut self, name: &str, keys: &mut Map, networks: Map) -> Vec<String> {
@@ -243,6 +254,10 @@ fn check_capabilities(node: Option<Node>, report: &mut Report) {
         let capability = name.trim_start_matches("CAP_");
         if DISPENSABLE_CAPABILITIES.contains(&capability) {
             report.warn(&item.place, texts::ignored_because(&texts::no_sandbox_has_capability(&name)), "");
+        } else if capability == "IPC_LOCK" {
+            // Most programs only warn if they cannot lock their memory, but some have to be told not to try.
+            let message = texts::ignored_because(&texts::no_sandbox_has_capability(&name));
+            report.risk(Risk::UnlockedMemory, &item.place, message, texts::turn_off_memory_locking());
         } else if !CAPABILITIES.contains(&capability) {
             report.refuse(
                 &item.place,

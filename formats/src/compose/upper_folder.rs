@@ -1,4 +1,4 @@
-//! A Compose file whose builds need a folder above its own, as `docker/compose.yaml` does with `context: ..`.
+//! A Compose file that needs a folder above its own, as `docker/compose.yaml` does with `context: ..` or `env_file: ../env`.
 //!
 //! That folder becomes the project's, and the file is read like an included one. Its own folder is then its *home*.
 //! Only a project on the user's computer can rise, because an upload or a git push has no folder.
@@ -7,31 +7,46 @@ use std::path::Path;
 
 use scp_client::v1;
 
-use super::{Project, read_at};
-use crate::{Prepared, dockerfile::is_dockerfile, path, texts};
+use super::{
+    Project,
+    host::{self, Contents},
+    read_at,
+};
+use crate::{
+    Prepared,
+    dockerfile::is_dockerfile,
+    path::{self, PathError},
+    texts,
+};
 
 /// The key under which an application records a home that is not the project's folder.
 pub(super) const HOME_KEY: &str = "compose_home";
 
 impl Prepared {
-    /// Raises the project's folder as far as its builds need, if that is safe. Returns the home, which is empty if the folder stays.
+    /// Raises the project's folder as far as its builds and settings need, if that is safe. Returns the home, which is empty if the folder stays.
     pub(super) fn raise_folder(&mut self) -> String {
         let Some(own) = self.folder.clone() else { return String::new() };
-        if self.stated.compose.file.as_deref().is_some_and(is_dockerfile)
-            || !self.project_at("").is_some_and(|project| project.builds_outside())
-        {
+        if self.stated.compose.file.as_deref().is_some_and(is_dockerfile) {
             return String::new();
         }
+        let Some(unraised) = self.project_at("") else { return String::new() };
 
         let user_home = std::env::home_dir().and_then(|home| home.canonicalize().ok());
         let allowed = allowed_folders(&own, user_home.as_deref());
         let working_tree = allowed.iter().position(|folder| folder.join(".git").exists());
 
+        // Only a working tree shows that such files are the project's, and not a neighbour's.
+        let settings = if working_tree.is_some() { unraised.settings_above(&own) } else { Vec::new() };
+        if settings.is_empty() && !unraised.builds_outside() {
+            return String::new();
+        }
+
         for upper in allowed.iter().take(working_tree.map_or(usize::MAX, |top| top + 1)).skip(1) {
             let Some(home) = own.strip_prefix(upper).ok().and_then(Path::to_str) else { break };
             self.folder = Some(upper.to_path_buf());
             let Some(project) = self.project_at(home) else { break };
-            if project.builds_outside() {
+            let is_outside = |file: &String| path::normalise(&path::join(home, file)).is_err();
+            if project.builds_outside() || settings.iter().any(is_outside) {
                 continue;
             }
 
@@ -53,7 +68,14 @@ impl Prepared {
     }
 
     fn project_at(&self, home: &str) -> Option<Project> {
-        read_at(&|file: &str| self.project_file(file), "app", &self.stated.compose, home).ok()
+        read_at(
+            &|file: &str| self.project_file(file),
+            "app",
+            &self.stated.compose,
+            self.folder.as_deref(),
+            home,
+        )
+        .ok()
     }
 }
 
@@ -72,6 +94,28 @@ fn holds(upper: &Path, home: &str, inputs: &[String]) -> bool {
 }
 
 impl Project {
+    /// The existing files of variables, mounted files and folders of settings above `folder`. A folder of data is not among them.
+    fn settings_above(&self, folder: &Path) -> Vec<String> {
+        let is_above = |source: &str| {
+            path::normalise(source) == Err(PathError::Parent) && !source.starts_with(['/', '~'])
+        };
+        let is_file = |source: &str| folder.join(source).is_file();
+
+        let mut settings = Vec::new();
+        for service in self.services.values() {
+            settings.extend(service.env_files.iter().filter(|file| is_above(file) && is_file(file)).cloned());
+            for mounted in service.host_mounts.iter().filter(|mounted| is_above(&mounted.mount.source)) {
+                let source = &mounted.mount.source;
+                let has_settings = host::expects_files(&mounted.target)
+                    && host::contents(Some(folder), source) == Contents::Files;
+                if has_settings || is_file(source) {
+                    settings.push(source.clone());
+                }
+            }
+        }
+        settings
+    }
+
     /// Refuses a new home if it changes the source of a writable mount, because the service would lose sight of its data.
     pub(super) fn check_home(&mut self, home: &str, before: Option<&v1::App>) {
         let Some(before) = before else { return };

@@ -83,9 +83,9 @@ scp_model::catalogue! {
     file_lacks_extended_service(file, service) = "{file} has no service {service}";
     correct_extended_service_or_file() = "Correct the service's name, or name its file with `file: FILE`";
     include_from_folder_with_sources() = "In the folder that has all sources, create a compose.yaml with `include: [PATH]` for this file, and push that";
-    files_come_from_upper_folder(folder) = "a build needs files above the Compose file, so a push uploads what the builds and mounts need from {folder}";
-    upper_folder_moves_mount(old, new) = "the builds need another folder than before, so the service would get {new} instead of its data in {old}";
-    upper_folder_needs_new_application() = "Keep the former build context, or push under another name and copy the data";
+    files_come_from_upper_folder(folder) = "the Compose file needs files above its folder, so a push uploads what the builds and mounts need from {folder}";
+    upper_folder_moves_mount(old, new) = "the Compose file needs another folder than before, so the service would get {new} instead of its data in {old}";
+    upper_folder_needs_new_application() = "Keep the former build context and paths, or push under another name and copy the data";
     put_file_beside_compose_file() = "Put the file beside the Compose file";
 
     there_more_than_services(services_max) = "there are more than {services_max} services";
@@ -189,6 +189,9 @@ scp_model::catalogue! {
     size_from_m_g() = "a size from 32m to 64g";
     memory_follows_heap(limit, heap) = "it gets {limit} MiB of memory, because it states a heap of {heap} MiB";
     memory_follows_image(limit) = "it gets {limit} MiB of memory, because its image usually needs more than the default";
+    memory_guessed(count) = "the file states no memory for {count} images, so their limits are guesses";
+    memory_state_limits() = "Look up the vendor's requirements, and give the large services a mem_limit";
+    turn_off_memory_locking() = "If the service does not start, turn off memory locking in its settings";
     limit_too_low_for_heap(limit, heap) = "its memory limit of {limit} MiB is too low for its heap of {heap} MiB, so it may be killed";
     raise_limit_or_reduce_heap() = "Raise the limit in the Compose file, or reduce the heap";
     host_name_leads_only(alias, owner) = "its host name {alias} leads only to {owner}";

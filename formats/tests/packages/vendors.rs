@@ -118,6 +118,36 @@ fn a_volume_replaces_a_folder_of_the_host_only_if_that_has_nothing() {
 }
 
 #[test]
+fn a_volume_can_bind_a_folder_of_the_project() {
+    const BOUND: &str = "web 'volumes: [v:/d]'; echo 'volumes: {v: {driver_opts: {type: none, o: bind, device: ./d}}}' >>p/compose.yaml";
+
+    let rows = [
+        (format!("{BOUND}; put p/d/.gitkeep ''"), "kind:volume & source:host-d & no_copy:false & !error"),
+        (format!("{BOUND}; put p/d/a 1"), "kind:package & d/a=1 & !error"),
+        (format!("{BOUND}; put p/d/.hidden 1"), "kind:package & !error"),
+        (format!("{BOUND} => put p/d/a 1"), "source:host-d & are not pushed & !error"),
+        (format!("{BOUND}; put p/d/a 1 => rm p/d/a"), "kind:package & !host-d"),
+        (format!("{}; put d/a 1", BOUND.replace("./d", "../d")), "error & may have data"),
+    ];
+    check(&rows.each_ref().map(|(script, expected)| (script.as_str(), *expected)), last_push);
+}
+
+#[test]
+fn settings_are_read_from_the_working_tree_and_by_absolute_paths_into_the_folder() {
+    let rows = [
+        ("web 'env_file: ../c/e'; put c/e A=1; mkdir .git", "web/A:1 & a push uploads & files: ;"),
+        ("web 'env_file: ../c/e'; put c/e A=1; mkdir .git p/.git", "error & leaves the package"),
+        ("web 'volumes: [../c/a:/a.conf]'; put c/a 1; put c/b 2; mkdir .git", "source:c/a & c/a=1 & !c/b=2"),
+        ("web 'volumes: [../c/a:/a.conf]'; put c/a 1", "error & is outside"),
+        ("web 'volumes: [../d:/d]'; put d/a 1; mkdir .git", "error & may have data"),
+        (r#"web "env_file: $(pwd -P)/p/e"; put p/e A=1"#, "web/A:1 & !error"),
+        (r#"web "env_file: $(pwd -P)/p/../e"; put e A=1"#, "error & leaves the package"),
+        (r#"web "env_file: $(pwd -P)/e"; put e A=1"#, "error & absolute path"),
+    ];
+    check(&rows, last_push);
+}
+
+#[test]
 fn a_helper_of_docker_is_left_out_if_the_city_does_its_work() {
     const SOCKET: &str = "/var/run/docker.sock:/tmp/docker.sock";
     const ROUTER: &str = "traefik.http.routers.a";
@@ -186,6 +216,11 @@ fn a_helper_of_docker_is_left_out_if_the_city_does_its_work() {
         (file(site, nginx, "./h:/etc/nginx/htpasswd"), "error & may restrict"),
         (file("environment: [VIRTUAL_HOST=a, NETWORK_ACCESS=internal]", nginx, ""), "error & does more"),
         (format!("put p/compose.yaml 'services: {{web: {{image: w, {}}}}}'", labels("")), "http_port:3000"),
+        (file(&labels("").replace("3000", "9200"), traefik, ""), "http_port:9200"),
+        (
+            file(&labels("").replace("3000", "9200"), traefik, "").replace("image: w", "image: opensearch"),
+            "!http_port:9200 & !error",
+        ),
         (format!("web '{}'", labels("")), "http_port:80 & !http_port:3000"),
     ];
     check(&rows.each_ref().map(|(script, expected)| (script.as_str(), *expected)), last_push);
@@ -244,12 +279,12 @@ fn what_cannot_work_has_no_low_risk() {
 
     let rows = [
         ("web 'ports: [80]'", "Low"),
-        ("web 'ports: [80], privileged: true'", "Medium & a push refuses it"),
+        ("web 'ports: [80], privileged: true'", "High & a push refuses it"),
         ("web 'ports: [443]'", "Medium & no port"),
         ("web 'ports: [\"127.0.0.1:80:80\"]'", "Medium & no port"),
         ("web 'ports: [80], user: $U'", "Medium & variables"),
         ("web 'ports: [80], volumes: [./a.conf:/a.conf]'", "Medium & missing files"),
-        ("web 'ports: [80], volumes: [../d:/d]'; put d/a 1", "Medium & a push refuses it"),
+        ("web 'ports: [80], volumes: [../d:/d]'; put d/a 1", "High & a push refuses it"),
         ("web 'ports: [80], volumes: [../d:/d]'", "Low"),
         ("web 'ports: [80], volumes: [../d:/d:ro]'", "Medium & missing files"),
         ("web 'ports: [81, 82]'", "Medium & a guessed HTTP port"),
@@ -302,6 +337,17 @@ fn what_cannot_work_has_no_low_risk() {
         ("web 'ports: [80], volumes: [./Caddyfile:/srv/Caddyfile]'", "Medium & missing files"),
         ("web 'ports: [80], pull_policy: never'", "Medium & an image"),
         ("web 'ports: [80], command: java -Xmx1g, mem_limit: 512m'", "Medium & too little memory"),
+        ("web 'ports: [80], cap_add: [IPC_LOCK]'", "Medium & cannot be locked"),
+        ("web 'ports: [80], environment: [APP_URL=https://cloud.desk.test]'", "Medium & example values"),
+        (
+            "web 'ports: [80]}, a: {image: a}, b: {image: b}, c: {image: c}, d: {image: d'",
+            "Medium & guessed memory",
+        ),
+        ("web 'ports: [80]}, a: {image: a}, b: {image: b}, c: {image: c}, d: {image: c'", "Low"),
+        (
+            "web 'ports: [80]}, a: {image: a}, b: {image: b}, c: {image: c}, d: {image: d, mem_limit: 1g'",
+            "Low",
+        ),
         ("web 'ports: [3389]'", "Medium & no port"),
     ];
     check(&rows, risks);

@@ -224,8 +224,9 @@ mod tests {
         plan.volumes.entry(VOLUME).or_default().failure = Some(failure);
         assert!(!is_due(&plan, now.0 + 2 * HOUR), "a failed pruning repeats no backup");
 
-        plan.asked_at = Some(now);
-        assert!(is_due(&plan, now.0));
+        let asked_at = now.plus_ms(MINUTE_MS);
+        plan.asked_at = Some(asked_at);
+        assert!(is_due(&plan, asked_at.0));
     }
 
     #[test]

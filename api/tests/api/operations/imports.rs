@@ -68,7 +68,11 @@ async fn an_edited_export_grants_no_role_that_its_user_could_not() {
 #[tokio::test(start_paused = true)]
 async fn an_edited_export_neither_raises_nor_exceeds_the_quota() {
     let jobs = FakeJobs::new(1);
-    let (city, mut export) = city_and_export(&jobs).await;
+    let city = add_services(FakeCity::new().await, &jobs).await;
+    let mut export = project_import(&city).await;
+    export["description"]["shares"] = json!([]);
+    export["files"].as_object_mut().expect("the uploads").remove("shares/result-files.tar");
+
     city.put("admin", "/v1/projects/default/quota/database", json!({ "limit": 1 })).await.ok();
     let before = city.get("admin", "/v1/projects/default").await.ok();
 

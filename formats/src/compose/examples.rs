@@ -41,11 +41,13 @@ pub(super) fn is_essential(name: &str) -> bool {
 /// The finding and its remedy, if the value is an example.
 fn example(name: &str, value: &str) -> Option<(Text, Text)> {
     let is_address = ADDRESS_NAME.is_match(name) && !OTHER_ADDRESS_NAME.is_match(name);
+    // `localhost` in such a variable is mostly an address to listen on.
+    let is_public_host = name.ends_with("_HOST") && !OTHER_ADDRESS_NAME.is_match(name) && value.contains('.');
     if PLACEHOLDER.is_match(value) {
         Some((texts::variable_has_placeholder(&name), texts::replace_placeholder_with_value()))
     } else if is_address && LOCAL_URL.is_match(value) {
         Some((texts::variable_names_localhost(&name), texts::write_url_if_browsers_use_it()))
-    } else if is_address && value != "local" && EXAMPLE_HOST.is_match(value) {
+    } else if (is_address || is_public_host) && value != "local" && EXAMPLE_HOST.is_match(value) {
         Some((texts::variable_has_example(&name), texts::write_url_if_browsers_use_it()))
     } else if REQUEST_TO_REPLACE.is_match(value) {
         Some((texts::variable_has_example(&name), texts::replace_placeholder_with_value()))

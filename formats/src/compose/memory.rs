@@ -28,7 +28,8 @@ const LARGE_IMAGES: [(u64, &str); 3] = [
     (
         2048,
         "elasticsearch opensearch logstash kibana graylog cassandra neo4j clickhouse-server metabase xwiki geoserver \
-         immich-server immich-machine-learning rocket.chat stirling-pdf collabora/code sharelatex openproject litellm",
+         immich-server immich-machine-learning rocket.chat stirling-pdf collabora/code sharelatex openproject litellm \
+         libretranslate",
     ),
     (
         4096,

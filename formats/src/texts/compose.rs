@@ -36,6 +36,7 @@ scp_model::catalogue! {
     command_has_options_managed_database() = "its command has options that a managed database lacks";
     tag_names_no_version(tag) = "the tag {tag} names no version, and the image was not read, as only a push at a terminal does";
     engine_not_known_added(name) = "the city is not known to have the engine {name}, which an administrator adds";
+    another_service_needs_roles() = "another service needs database roles of its own";
     init_script_may_need_superuser(file) = "its init script ./{file} may need a superuser";
     service_initialises_database(name) = "the service {name} applies its init scripts and its collation, once";
     options_that_tune_ignored() = "its options for tuning and logging are ignored";

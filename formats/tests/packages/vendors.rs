@@ -21,6 +21,7 @@ fn what_a_service_can_do_without_is_accepted() {
         ("web 'volumes: [/dev/shm:/dev/shm]'", "temporary in every sandbox & !error"),
         ("web 'volumes: [/etc/ssl/certs:/etc/ssl/certs:ro]'", "trusts the CAs & !error"),
         ("web 'volumes: [/etc/ssl/private:/etc/ssl/private:ro]'", "error & is outside"),
+        ("web; db db postgres:15; db api a/postgrest:12", "roles of its own & !error"),
         ("web 'deploy: {replicas: 2}'", "runs exactly once & !error"),
         ("web 'deploy: {replicas: 0}'", "error & runs exactly once"),
         (
@@ -308,6 +309,8 @@ fn what_cannot_work_has_no_low_risk() {
             "web 'ports: [80], environment: [SMTP_DOMAIN=example.com, APP_URL=https://desk.town.example]'",
             "Low",
         ),
+        ("web 'ports: [80], environment: [DESK_HOST=example.org]'", "Medium & example values"),
+        ("web 'ports: [80], environment: [LISTEN_HOST=localhost]'", "Low"),
         ("web 'ports: [80], environment: [TOKEN=CHANGE_ME]'", "Medium & example values"),
         ("web 'ports: [80], environment: [APP_KEY=]'", "Medium & not set"),
         ("web 'ports: [80]}, db: {image: postgres'", "Medium & not set"),

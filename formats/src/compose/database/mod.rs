@@ -27,6 +27,8 @@ const DATA_DIRECTORIES: [&str; 2] = ["/var/lib/postgresql", "/var/lib/mysql"];
 const SOCKET_DIRECTORIES: [&str; 3] = ["/run", "/var/run", "/tmp"];
 /// Mounts in these directories can change the server's configuration or programs.
 const SYSTEM_DIRECTORIES: [&str; 5] = ["/bin", "/etc", "/lib", "/opt", "/usr"];
+/// Images of software that gives its users PostgreSQL roles, which only a superuser can create here.
+const CLIENTS_WITH_ROLES: [&str; 3] = ["postgraphile", "postgrest", "tooljet"];
 
 /// The files of the project's folder.
 #[derive(Clone, Copy)]
@@ -94,6 +96,11 @@ impl Service {
             "mariadb" | "mysql" | "mysql-server" | "percona" if is_server => Some(Engine::Mysql),
             _ => None,
         }
+    }
+
+    fn needs_own_roles(&self) -> bool {
+        let (repository, _) = split_tag(self.spec.image.as_deref().unwrap_or_default());
+        CLIENTS_WITH_ROLES.iter().any(|client| path::file_name(repository).starts_with(client))
     }
 
     fn variable(&self, names: &[&str]) -> Option<&String> {
@@ -404,11 +411,13 @@ impl Project {
         // An application that gets only the engine's root creates its users too.
         let has_only_root = engine == Engine::Mysql && service.schema(engine).is_none();
         let is_data_shared = others().any(|other| service.shares_data(&other.spec, is_servers_own));
+        let has_client_with_roles = engine == Engine::Postgres && others().any(Service::needs_own_roles);
         let has_second_server = others().any(|other| other.engine() == Some(engine));
 
         let obstacles = [
             (has_own_command, texts::command_has_options_managed_database()),
             (has_only_root, texts::names_no_database_may_create_users()),
+            (has_client_with_roles, texts::another_service_needs_roles()),
             (is_data_shared, texts::another_service_mounts_data()),
             (has_second_server, texts::file_has_several_databases_engine()),
         ];

@@ -33,7 +33,8 @@ mod tests {
 
     #[test]
     fn a_later_declaration_raises_the_saved_class_and_never_lowers_it() {
-        let (public, personal) = (Some(DataClass::Public), Some(DataClass::Personal));
+        let public = Some(DataClass::Public);
+        let personal = Some(DataClass::Personal);
         let cases = [
             (public, personal, personal),
             (public, None, None),

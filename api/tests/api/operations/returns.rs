@@ -129,7 +129,8 @@ impl FailedUpdate {
         let (level, lost, backup) = Default::default();
         let run = MemberRun::Serving { settled: generation, warning: None, level, lost, backup };
         let health = MemberHealth { configured: generation, ..MemberHealth::default() };
-        let (epoch, revision) = (status.term, status.revision);
+        let epoch = status.term;
+        let revision = status.revision;
         let fact = MemberFact { database, epoch, generation, revision, run, sequence: 0, health };
         report(&self.city, Report::Member(fact));
         sleep(STEP).await;
